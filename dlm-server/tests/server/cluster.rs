@@ -17,6 +17,7 @@ use dlm_server::storage::{EngineStorage, force_single, is_retired};
 use glockwork_proto::cluster::CallOutcome;
 use glockwork_proto::wire::cluster_client::ClusterClient;
 use glockwork_proto::{render, wire};
+use glockwork_testing::output::{assert_contains, succeeded};
 use glockwork_testing::server_settings;
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
@@ -201,14 +202,8 @@ async fn a_server_whose_data_has_gone_back_stops_and_does_not_start_again() {
     );
     cluster.stop_server(victim).await;
     let mut calls = client(&cluster, leader).await;
-    assert!(
-        Command::new("cp")
-            .arg("-r")
-            .args([&data, &copy])
-            .status()
-            .unwrap()
-            .success()
-    );
+    let copied = Command::new("cp").arg("-r").args([&data, &copy]).output();
+    succeeded(&copied.unwrap());
     cluster.start_server(victim).await.unwrap();
     // Without the other follower, a join needs the victim's acknowledgement.
     cluster.stop_server(other).await;
@@ -222,10 +217,7 @@ async fn a_server_whose_data_has_gone_back_stops_and_does_not_start_again() {
     let mut restored = Server::start_with(&settings).await.unwrap();
     let ended = timeout(WAIT_MAX, restored.ended()).await.expect("the exit");
     let text = ended.unwrap_err().to_string();
-    assert!(
-        text.contains("snapshot") && text.contains("A disk fails"),
-        "{text}"
-    );
+    assert_contains(&text, &["snapshot", "A disk fails"]);
     cluster.stop().await;
 
     let mut again = Command::new(env!("CARGO_BIN_EXE_dlm-server"));

@@ -6,7 +6,8 @@ use std::net::SocketAddr;
 use dlm_core::{Mode, Status};
 use dlm_server::embedded::{Server, Settings};
 use glockwork_testing::net::free_addresses;
-use glockwork_testing::server_settings;
+use glockwork_testing::output::assert_contains;
+use glockwork_testing::{metrics, server_settings};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::TcpStream;
@@ -141,10 +142,7 @@ async fn the_metrics_port_serves_no_page() {
     let server = Server::start_with(&settings).await.unwrap();
     assert_eq!(server.http_addr(), None);
     let text = get(at, "/metrics").await;
-    assert!(
-        text.contains("\nglockwork_slots{phase=\"serving\"} "),
-        "{text}"
-    );
+    assert_contains(&text, &["\nglockwork_slots{phase=\"serving\"} "]);
     for path in ["/", "/graph.json", "/events", "/health"] {
         let reply = get(at, path).await;
         assert!(reply.starts_with("HTTP/1.1 404"), "{path}: {reply}");
@@ -168,9 +166,7 @@ async fn the_history_page_shows_a_resources_events() {
         !part.contains("</html>") && whole.contains("history at server"),
         "{part}"
     );
-    for event in ["granted", "waits", "callback"] {
-        assert!(part.contains(event), "{event}: {part}");
-    }
+    assert_contains(part, &["granted", "waits", "callback"]);
     let none = get(at, "/history?lockspace=none&name=left&part").await;
     assert!(body(&none).contains("no lockspace"), "{none}");
     let long = format!("/history?name={}", "a".repeat(65));
@@ -184,24 +180,11 @@ async fn the_history_page_shows_a_resources_events() {
 #[tokio::test]
 async fn all_metrics_are_documented_and_no_others_are() {
     let (server, at) = serve_with_page().await;
-    let text = get(at, "/metrics").await;
-    let types = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
-    let mut served: Vec<String> = types
-        .map(|line| match line.split_once(' ').unwrap() {
-            (name, "counter") => format!("{name}_total"),
-            (name, "info") => format!("{name}_info"),
-            (name, _) => name.to_owned(),
-        })
-        .collect();
-    served.sort();
-    let document = include_str!("../../../docs/monitoring.md");
-    let rows = document.lines().filter_map(|line| line.strip_prefix("| `"));
-    let names = rows.filter_map(|row| row.split(['`', '{']).next());
+    let served = metrics::served(&get(at, "/metrics").await);
     let of_server =
-        |name: &&str| name.starts_with("glockwork_") && !name.starts_with("glockwork_node_");
-    let is_metric = |name: &&str| of_server(name) || name.starts_with("process_");
-    let mut documented: Vec<&str> = names.filter(is_metric).collect();
-    documented.sort_unstable();
+        |name: &str| name.starts_with("glockwork_") && !name.starts_with("glockwork_node_");
+    let mut documented = metrics::documented();
+    documented.retain(|name| of_server(name) || name.starts_with("process_"));
     assert_eq!(served, documented);
     for name in &served {
         let is_plain = name.bytes().all(|b| b.is_ascii_lowercase() || b == b'_');

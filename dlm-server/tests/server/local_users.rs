@@ -11,10 +11,10 @@ use dlm_server::embedded::{Server, Settings};
 use dlm_server::fence::FenceCommand;
 use glockwork_proto::internal::carriers::keys::PATHS_KEY;
 use glockwork_proto::internal::relay;
+use glockwork_proto::wire;
 use glockwork_proto::wire::cluster_client::ClusterClient;
 use glockwork_proto::wire::inspect_client::InspectClient;
 use glockwork_proto::wire::lock_client::LockClient;
-use glockwork_proto::{render, wire};
 use glockwork_testing::needs::has;
 use glockwork_testing::server_settings;
 use tokio::io::copy_bidirectional;
@@ -56,7 +56,7 @@ fn is_denied<T: std::fmt::Debug>(reply: Result<T, Status>) {
 }
 
 /// Opens a lockspace, and returns only the status of the gRPC call.
-async fn open(raw: &mut Raw, name: &str, fenced: bool, replayed: bool) -> Result<(), Status> {
+async fn open(raw: &Raw, name: &str, fenced: bool, replayed: bool) -> Result<(), Status> {
     let options = wire::ClusterOptions {
         locks: Some(wire::LockspaceOptions {
             value_length: 32,
@@ -65,13 +65,8 @@ async fn open(raw: &mut Raw, name: &str, fenced: bool, replayed: bool) -> Result
         fenced,
         replayed,
     };
-    let request = wire::OpenLockspaceRequest {
-        session: raw.session.0,
-        nonce: render::identity(raw.nonce),
-        name: name.into(),
-        options: (fenced || replayed).then_some(options),
-    };
-    raw.calls.open_lockspace(request).await.map(drop)
+    let options = (fenced || replayed).then_some(options);
+    raw.session_calls().open(name, options).await.map(drop)
 }
 
 async fn mount(server: &Server) -> Raw {
@@ -94,9 +89,9 @@ async fn a_user_has_plain_locks_and_neither_volumes_nor_administration() {
     let mut user = Raw::join_over(&channel, "job", "test").await;
     user.hold(1, "r", Mode::Ex).await;
     for name in ["data", "data.nodes", "data.ranges", "unmounted.nodes"] {
-        is_denied(open(&mut user, name, false, false).await);
+        is_denied(open(&user, name, false, false).await);
     }
-    is_denied(open(&mut user, "own", false, true).await);
+    is_denied(open(&user, "own", false, true).await);
     let purge = wire::PurgeRequest {
         lockspace: "data".into(),
         ..wire::PurgeRequest::default()
@@ -163,8 +158,8 @@ async fn a_session_cannot_mislead_the_fence_by_its_name() {
     let Some(at) = as_user(server.addr()).await else {
         return;
     };
-    let mut user = Raw::join_over(&connect(at).await, "node1", "test").await;
-    is_denied(open(&mut user, "storage", true, false).await);
+    let user = Raw::join_over(&connect(at).await, "node1", "test").await;
+    is_denied(open(&user, "storage", true, false).await);
     let status = calls.status(wire::ClusterStatusRequest::default()).await;
     let sessions = status.unwrap().into_inner().state.unwrap().sessions;
     assert_eq!(sessions[0].name, "user54321~node1");

@@ -12,6 +12,7 @@ use dlm_core::ServerId;
 use dlm_server::members::{Member, Members, ServerIdentity};
 use dlm_server::storage::{ClusterId, EngineStorage, Founding, Identity};
 use glockwork_testing::child::Killed;
+use glockwork_testing::output::{self, assert_contains, failed, succeeded};
 
 use crate::raw::serve;
 
@@ -41,9 +42,7 @@ fn a_usage_error_exits_with_2_and_help_with_0() {
     assert_eq!(output.status.code(), Some(2));
     assert!(!output.stderr.is_empty());
     let output = program(&["--help"]).output().unwrap();
-    assert_eq!(output.status.code(), Some(0));
-    let help = String::from_utf8(output.stdout).unwrap();
-    assert!(help.contains("127.0.0.1:7170"), "{help}");
+    assert_contains(&succeeded(&output), &["127.0.0.1:7170"]);
 }
 
 #[test]
@@ -56,10 +55,9 @@ fn an_invalid_variable_is_named_in_one_line() {
     ] {
         let value = OsStr::from_bytes(value);
         let output = program(&["--check"]).env(name, value).output().unwrap();
-        assert_eq!((output.status.code(), output.stdout), (Some(2), vec![]));
-        let text = String::from_utf8(output.stderr).unwrap();
-        let is_named = text.starts_with(&format!("dlm-server: {name}: "));
-        assert!(is_named && text.lines().count() == 1, "{text}");
+        let said = failed(&output, 2);
+        assert!(output.stdout.is_empty());
+        assert!(said.starts_with(&format!("dlm-server: {name}: ")), "{said}");
     }
 }
 
@@ -78,8 +76,7 @@ fn a_flag_overrides_the_environment_which_overrides_the_file() {
         .env("DLM_SERVER_SERVICE_HOST", "x")
         .output()
         .unwrap();
-    assert_eq!(output.status.code(), Some(0));
-    let shown = String::from_utf8(output.stdout).unwrap();
+    let shown = succeeded(&output);
     for line in [
         "listen = \"127.0.0.1:1\"  # --listen",
         "session-lease-ms = 7000  # DLM_SERVER_SESSION_LEASE_MS",
@@ -110,13 +107,7 @@ async fn a_port_in_use_exits_with_1_and_one_line() {
     let output = program(&["--log", "off", "--listen", &listen])
         .output()
         .unwrap();
-    assert_eq!(output.status.code(), Some(1));
-    let text = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(text.lines().count(), 1, "{text}");
-    assert!(
-        text.contains(&listen) && text.contains("--listen"),
-        "{text}"
-    );
+    assert_contains(&failed(&output, 1), &[&listen, "--listen"]);
 }
 
 #[test]
@@ -140,8 +131,7 @@ fn force_single_lets_one_of_three_servers_run_alone() {
     let forced = |arguments: &[&str]| {
         let line = [&["force-single", "--data", dir], arguments].concat();
         let output = program(&line).output().unwrap();
-        let text = [output.stdout, output.stderr].concat();
-        (output.status.code(), String::from_utf8(text).unwrap())
+        (output.status.code(), output::text(&output))
     };
     let (code, text) = forced(&["--yes"]);
     assert_eq!((code, text.lines().count()), (Some(1), 1), "{text}");

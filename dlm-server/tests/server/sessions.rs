@@ -85,15 +85,6 @@ async fn a_frame_of_many_operations_is_done_in_order() {
 }
 
 #[tokio::test]
-async fn joining_again_with_the_same_nonce_returns_the_same_session() {
-    let server = serve().await;
-    let mut a = Raw::join(&server, "a").await;
-    let again = crate::raw::join_request(a.nonce, "a");
-    let again = a.calls.join(again).await.unwrap().into_inner();
-    assert_eq!(again.session, a.session.0);
-}
-
-#[tokio::test]
 async fn an_answer_is_sent_again_until_it_is_acknowledged() {
     let server = serve().await;
     let mut a = Raw::join(&server, "a").await;

@@ -18,6 +18,7 @@ use glockwork_proto::wire::founding_client::FoundingClient;
 use glockwork_proto::wire::inspect_client::InspectClient;
 use glockwork_proto::wire::lock_client::LockClient;
 use glockwork_proto::{convert, render, wire};
+use glockwork_testing::output::assert_contains;
 use glockwork_testing::{server_settings, wait};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tempfile::TempDir;
@@ -62,8 +63,14 @@ impl Authority {
         Tls::read(&TlsFiles { cert, key, ca }).unwrap()
     }
 
-    fn server(&self, number: u64) -> Tls {
-        self.issue(&format!("dlm{number}"), &["127.0.0.1"])
+    /// Gives a server a certificate and the access rules.
+    fn secure(&self, settings: Settings) -> Settings {
+        let name = format!("dlm{}", settings.server.0);
+        Settings {
+            tls: Some(self.issue(&name, &["127.0.0.1"])),
+            access: access(),
+            ..settings
+        }
     }
 }
 
@@ -86,11 +93,7 @@ fn access() -> Policy {
 /// Starts a server with a certificate from a new authority.
 async fn serve() -> (Authority, Server) {
     let authority = Authority::new();
-    let settings = Settings {
-        tls: Some(authority.server(1)),
-        access: access(),
-        ..server_settings!()
-    };
+    let settings = authority.secure(server_settings!());
     (authority, Server::start_with(&settings).await.unwrap())
 }
 
@@ -110,9 +113,7 @@ fn denied<T: std::fmt::Debug>(reply: Result<T, Status>, has: &[&str]) {
     let message = status.message();
     assert_eq!(status.code(), Code::PermissionDenied, "{status}");
     assert!(!message.contains('\n'), "{status}");
-    for one in has {
-        assert!(message.contains(one), "{status}");
-    }
+    assert_contains(message, has);
 }
 
 #[tokio::test]
@@ -218,10 +219,8 @@ async fn a_session_is_bound_to_the_certificate_that_joined() {
 async fn only_an_operator_with_the_nonce_attests_for_another_certificate_after_a_restart() {
     let (authority, data) = (Authority::new(), TempDir::new().unwrap());
     let settings = cluster::long_timeouts(Settings {
-        tls: Some(authority.server(1)),
-        access: access(),
         data: Some(data.path().into()),
-        ..server_settings!()
+        ..authority.secure(server_settings!())
     });
     let server = Server::start_with(&settings).await.unwrap();
     let mut ended = Vec::new();
@@ -324,12 +323,7 @@ async fn a_client_cannot_act_as_a_server() {
 #[tokio::test]
 async fn three_servers_found_a_cluster_over_mutual_tls() {
     let authority = Authority::new();
-    let secured = |settings: Settings| Settings {
-        tls: Some(authority.server(settings.server.0)),
-        access: access(),
-        ..settings
-    };
-    let (_dir, cluster) = cluster::start(secured).await;
+    let (_dir, cluster) = cluster::start(|it| authority.secure(it)).await;
     let node = authority.issue("node7", &[]);
     let channel = connect(cluster.addr(ServerId(1)), &node).await;
     let mut client = ClusterClient::new(channel);
@@ -351,12 +345,7 @@ async fn three_servers_found_a_cluster_over_mutual_tls() {
 #[tokio::test]
 async fn a_relayed_call_has_the_clients_rights_and_reaches_only_the_clusters_servers() {
     let authority = Authority::new();
-    let secured = |settings: Settings| Settings {
-        tls: Some(authority.server(settings.server.0)),
-        access: access(),
-        ..settings
-    };
-    let (_dir, cluster) = cluster::start(|it| secured(cluster::long_timeouts(it))).await;
+    let (_dir, cluster) = cluster::start(|it| authority.secure(cluster::long_timeouts(it))).await;
     let channel = connect(cluster.addr(ServerId(1)), &authority.issue("node7", &[])).await;
     let client =
         |target| ClusterClient::with_origin(channel.clone(), relay::origin(&endpoint(target), ""));
