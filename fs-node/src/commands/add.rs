@@ -66,11 +66,7 @@ pub(crate) fn remove(args: &RemoveArgs) -> Result<ExitCode> {
 
 /// Does the work, and prints its report.
 fn run(work: impl Future<Output = Result<String>>) -> Result<ExitCode> {
-    // The session needs a thread of its own while the command works.
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(1)
-        .enable_all()
-        .build()?;
+    let runtime = offline::session_runtime()?;
     let report = runtime.block_on(work).map_err(|error| anyhow!("{error:#}"));
     // Dropping the runtime would wait for a DNS server that does not respond.
     runtime.shutdown_background();
@@ -209,7 +205,7 @@ fn find_cluster() -> Result<(ClusterArgs, Servers)> {
         "this host belongs to no cluster; first run dlm cluster init or dlm cluster join",
     )?;
     let path = |name| settings.get(name).map(PathBuf::from);
-    let mut servers = Servers::parse(endpoints)?;
+    let servers = Servers::parse(endpoints)?;
     let cluster = ClusterArgs {
         endpoints: Some(servers.clone()),
         lockspace: None,
@@ -220,9 +216,7 @@ fn find_cluster() -> Result<(ClusterArgs, Servers)> {
             tls_key: path("GLOCKWORK_TLS_KEY"),
         },
     };
-    if let Some(tls) = config::tls(&cluster.tls)? {
-        servers = servers.with_tls(tls);
-    }
+    let servers = config::secure(servers, &cluster.tls)?;
     Ok((cluster, servers))
 }
 

@@ -139,6 +139,11 @@ pub(crate) fn service(mut node: NodeConfig, args: &NodeArgs) -> Result<ServiceCo
     })
 }
 
+/// Makes the connections to `servers` use TLS, if it is on.
+pub(crate) fn secure(servers: Servers, args: &TlsArgs) -> Result<Servers, ConfigError> {
+    Ok(tls(args)?.into_iter().fold(servers, Servers::with_tls))
+}
+
 /// Reads the certificates. Returns `None` if TLS is off.
 pub(crate) fn tls(args: &TlsArgs) -> Result<Option<Tls>, ConfigError> {
     let identity = args.tls_cert.as_deref().zip(args.tls_key.as_deref());

@@ -47,8 +47,7 @@ enum Ending {
     Crashed,
     /// The node has left, and has sent these counters: I/Os under the policy, retries, lock cycles, the most cycles in
     /// one I/O, fallbacks, bounced I/Os and buffered I/Os, then the retries and milliseconds of its longest series of
-    /// retries without progress, and then the buffered I/Os for each of [`WhyBuffered::ALL`]. An older library omits
-    /// the last counters.
+    /// retries without progress, and then the buffered I/Os for each of [`WhyBuffered::ALL`].
     Left(Vec<u64>),
 }
 
@@ -187,7 +186,7 @@ fn report(args: &ExecArgs, endings: &[Ending], code: u8) -> anyhow::Result<()> {
                 Stderr::line(format_args!("fs-node: livelock: {series}"));
             }
         }
-        if ios + buffered > 0 && column(6).next().is_some() {
+        if ios + buffered > 0 {
             let direct = ios.saturating_sub(bounced + fallbacks);
             Stderr::line(format_args!(
                 "fs-node: routes: {direct} direct, {bounced} bounced, {fallbacks} fallback, {buffered} buffered"

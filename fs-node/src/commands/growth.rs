@@ -11,7 +11,7 @@ use fs_node::node::{Cancel, Grown, Growth, Sharing};
 
 use crate::commands::cli::{AddJournalsArgs, GrowArgs, GrowthArgs};
 use crate::commands::host::daemons::{Daemon, Field};
-use crate::commands::host::directory;
+use crate::commands::host::directory::{self, NOT_MOUNTED};
 use crate::commands::{config, offline};
 
 type Grow<'a> = &'a dyn Fn(Growth) -> anyhow::Result<Grown>;
@@ -74,10 +74,7 @@ fn find_mount(path: &Path) -> anyhow::Result<Option<PathBuf>> {
     if directory::mounted_on(&resolved).is_some() {
         return Ok(Some(resolved));
     }
-    ensure!(
-        !resolved.is_dir(),
-        "{shown}: no volume is mounted there; findmnt -t fuse.glockwork,fuseblk.glockwork lists the mounts"
-    );
+    ensure!(!resolved.is_dir(), "{shown}: {NOT_MOUNTED}");
     let mut daemons = Daemon::all().filter(|daemon| daemon.has(Field::Volume, &resolved));
     Ok(daemons.find_map(|daemon| {
         let at = PathBuf::from(daemon.get(Field::Directory)?);

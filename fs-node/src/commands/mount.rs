@@ -17,7 +17,7 @@ use crate::commands::cli::{ClusterArgs, MountArgs, UmountArgs};
 use crate::commands::config::mount_options;
 use crate::commands::host::background::Caller;
 use crate::commands::host::daemons::{self, Daemon, Field, WAIT_MAX};
-use crate::commands::host::directory;
+use crate::commands::host::directory::{self, NOT_MOUNTED};
 use crate::commands::offline;
 use crate::commands::service::{self, MountConfig, ServiceConfig};
 
@@ -91,7 +91,7 @@ pub(crate) fn remount(args: &MountArgs) -> anyhow::Result<ExitCode> {
     let shown = at.display();
     ensure!(
         directory::mounted_on(&at).is_some(),
-        "{shown}: no volume is mounted there; findmnt -t fuse.glockwork,fuseblk.glockwork lists the mounts"
+        "{shown}: {NOT_MOUNTED}"
     );
     let options = mount_options(&args.node, &args.switches);
     ensure!(
@@ -122,7 +122,7 @@ pub(crate) fn umount(args: &UmountArgs) -> anyhow::Result<ExitCode> {
     });
     ensure!(
         identity.is_some() || daemon.is_some(),
-        "{}: no volume is mounted there; findmnt -t fuse.glockwork,fuseblk.glockwork lists the mounts",
+        "{}: {NOT_MOUNTED}",
         at.display()
     );
     let is_dead = |identity| daemons::is_dead(&at, identity);

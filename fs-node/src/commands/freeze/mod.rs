@@ -238,10 +238,7 @@ fn lockspace_of(args: &FrozenArgs) -> anyhow::Result<String> {
 
 impl Session {
     async fn join(args: &FrozenArgs, lockspace: String) -> anyhow::Result<Self> {
-        let mut servers = args.servers.endpoints.clone();
-        if let Some(tls) = config::tls(&args.tls)? {
-            servers = servers.with_tls(tls);
-        }
+        let servers = config::secure(args.servers.endpoints.clone(), &args.tls)?;
         let client = Client::connect(ConnectOptions {
             servers: servers.clone(),
             // Name the session as `dlm lock` does, so that a fence command can tell that it is not a node.

@@ -10,6 +10,10 @@ use glockwork_common::mount_table::{self, Mount};
 use rustix::io::Errno;
 use rustix::mount::UnmountFlags;
 
+/// The error message for a directory that has no Glockwork mount.
+pub(crate) const NOT_MOUNTED: &str =
+    "no volume is mounted there; findmnt -t fuse.glockwork,fuseblk.glockwork lists the mounts";
+
 /// Returns the device number and the source of a Glockwork mount. Its bind mounts have the same identity. The number
 /// alone would not do, because the kernel gives it to another mount right after an unmount.
 ///

@@ -65,27 +65,20 @@ impl UserQuery {
             return Ok(None);
         };
         let journals = owned_journals(&device);
-        let mut servers = match &args.endpoints {
+        let servers = match &args.endpoints {
             Some(servers) => servers.clone(),
             None if journals.is_empty() => return Ok(None),
             None => Servers::parse(DEFAULT_ENDPOINT)?,
         };
-        if let Some(tls) = config::tls(&args.tls)? {
-            servers = servers.with_tls(tls);
-        }
         let superblock = device.superblock();
         let lockspace = args.lockspace.as_deref();
         Ok(Some(Self {
             path: path.into(),
-            servers,
+            servers: config::secure(servers, &args.tls)?,
             lockspace: lockspace.unwrap_or_else(|| superblock.filesystem()).into(),
             writer: writer_name(superblock),
             journals,
-            // The session needs a thread of its own while the command works.
-            runtime: Builder::new_multi_thread()
-                .worker_threads(1)
-                .enable_all()
-                .build()?,
+            runtime: session_runtime()?,
         }))
     }
 
@@ -320,6 +313,14 @@ impl Drop for Reservation {
         self.permit = None;
         self.runtime.block_on(self.client.clone().close());
     }
+}
+
+/// Builds a runtime with one thread of its own, which renews a session's lease while the command works.
+pub(crate) fn session_runtime() -> io::Result<Runtime> {
+    Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
 }
 
 pub(super) fn path_error(path: &Path, what: impl Display) -> anyhow::Error {

@@ -17,8 +17,8 @@ use glockwork_volume::quotacheck::Quotacheck;
 use glockwork_volume::replay::Replay;
 use glockwork_volume::{Usage, Use};
 
-pub(crate) use self::cluster::warn;
 use self::cluster::{Reservation, UserQuery, path_error, refuse_if_owned};
+pub(crate) use self::cluster::{session_runtime, warn};
 use crate::commands::cli::{ClusterArgs, Offline, ReservationsArgs};
 use crate::commands::host::daemons::await_unmounted;
 
