@@ -27,7 +27,7 @@ fn inspect(image: &Path, part: Option<Part>, json: bool) -> String {
     text
 }
 
-fn json(image: &Path, part: Option<Part>) -> Value {
+pub(crate) fn json(image: &Path, part: Option<Part>) -> Value {
     serde_json::from_str(&inspect(image, part, true)).expect("JSON")
 }
 

@@ -5,8 +5,10 @@ use std::path::Path;
 use glockwork_testing::effort::sample;
 use glockwork_testing::{gfs2_utils, recorded};
 use glockwork_volume::ReportError;
-use glockwork_volume::inspect::{Inspect, Part};
+use glockwork_volume::inspect::Part;
 use glockwork_volume::quotacheck::Quotacheck;
+
+use crate::inspect::json;
 
 /// On this volume even the kernel's own replay leaves an invalid inode, as `fsck.gfs2` confirmed.
 const DAMAGED: &str = "d_2node_4096_1802";
@@ -27,14 +29,7 @@ fn check(path: &Path, dry_run: bool) -> String {
 }
 
 fn inspect(path: &Path) -> serde_json::Value {
-    let inspect = Inspect {
-        image: path.into(),
-        json: true,
-        part: Some(Part::Quotas),
-    };
-    let mut out = Vec::new();
-    inspect.run(&mut out).expect("quotas");
-    serde_json::from_slice(&out).expect("JSON")
+    json(path, Some(Part::Quotas))
 }
 
 #[test]
