@@ -5,7 +5,6 @@ mod stores;
 
 use std::fs::{self, File};
 use std::os::unix::fs::{MetadataExt, fchown};
-use std::process::Child;
 
 use glockwork_testing::needs::has_strace;
 use glockwork_testing::wait::until;
@@ -15,18 +14,6 @@ use rustix::io::Errno;
 use crate::stage::{Mounted, Stage, has_root};
 
 const MIB: u64 = 1 << 20;
-
-fn start(stage: &Stage, line: &str) -> Child {
-    let mut command = stage.command("sh");
-    command
-        .args(["-c", &format!("exec {line}")])
-        .spawn()
-        .unwrap()
-}
-
-fn has_traced(stage: &Stage, words: &str) -> bool {
-    fs::read_to_string(stage.path("trace")).is_ok_and(|it| it.contains(words))
-}
 
 fn allocated_bytes(mount: &Mounted) -> u64 {
     fs::metadata(mount.path("image")).map_or(0, |it| it.blocks() * 512)
@@ -53,7 +40,7 @@ fn preallocated_blocks_show_no_old_byte_on_any_storage() {
         let strace = stage.inject(one.pid(), "fallocate,ioctl", "delay_exit=1");
         let script = "printf x >image; fallocate -l 12M image; fallocate -n -l 24M image; truncate -s 20000001 image";
         stage.sh(&one.dir, script);
-        until(call, || has_traced(&stage, call));
+        stage.await_trace(call);
         drop(strace);
         let bytes = fs::read(one.path("image")).unwrap();
         assert!(
@@ -91,7 +78,7 @@ fn storage_that_ignores_or_fails_a_shortcut_gets_plain_writes() {
             &one.dir,
             "fallocate -l 4M image; fstrim . 2>&1 || :; echo more >other; sync other",
         );
-        until("the fault has struck", || has_traced(&stage, "INJECTED"));
+        stage.await_trace("INJECTED");
         drop(strace);
         assert!(
             fs::read(one.path("image")).unwrap() == vec![0; 4 << 20],
@@ -132,7 +119,7 @@ fn a_preallocation_lets_other_nodes_in_and_ends_with_its_program() {
     };
     let [one, other] = stage.pair(&[]);
     let strace = stage.inject(one.pid(), "fallocate", "delay_exit=1s");
-    let mut program = start(&stage, "fallocate -l 200M one/image");
+    let mut program = stage.start("exec fallocate -l 200M one/image");
     until("the other node sees a part", || {
         allocated_bytes(&other) > 2 * MIB
     });
@@ -152,7 +139,7 @@ fn a_preallocation_fills_what_another_node_has_truncated_meanwhile() {
     };
     let [one, other] = stage.pair(&[]);
     let strace = stage.inject(one.pid(), "fallocate", "delay_exit=1s");
-    let mut program = start(&stage, "fallocate -l 200M one/image");
+    let mut program = stage.start("exec fallocate -l 200M one/image");
     until("the other node sees a part", || {
         allocated_bytes(&other) > 2 * MIB
     });
@@ -175,7 +162,7 @@ fn a_truncation_and_a_punch_let_other_nodes_in() {
     for line in ["truncate -s 0 one/image", "fallocate -p -l 200M one/image"] {
         stage.sh(&other.dir, "fallocate -l 200M image; sync image");
         let strace = stage.inject(one.pid(), "preadv", "delay_exit=200ms");
-        let mut program = start(&stage, line);
+        let mut program = stage.start(&format!("exec {line}"));
         until("the other node sees a part", || {
             (MIB..199 * MIB).contains(&allocated_bytes(&other))
         });
@@ -194,9 +181,9 @@ fn a_lookup_that_waits_for_a_file_does_not_block_its_directory() {
     let [one, other] = stage.pair(&[]);
     stage.sh(&one.dir, "mkdir images");
     let stop = stage.stop_at(&one, &["before-zeroing"]);
-    let mut program = start(&stage, "fallocate -l 8M one/images/image");
+    let mut program = stage.start("exec fallocate -l 8M one/images/image");
     stop.await_arrival();
-    let mut looker = start(&stage, "test -e other/images/image");
+    let mut looker = stage.start("exec test -e other/images/image");
     stage.await_request(&other, &["lookup", "images/image", "held by one"]);
     for number in 0..10 {
         let script = format!("timeout -sKILL 90 touch images/{number}");

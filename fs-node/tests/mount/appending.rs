@@ -20,7 +20,7 @@ use crate::page::PAGE_BYTES;
 use crate::python::Python;
 use crate::site::{Site, on_two_mounts, together};
 use crate::sizes::letters;
-use crate::stage::appender;
+use crate::stage::{appender, open_to_write};
 
 const BYTES: usize = 9000;
 
@@ -144,12 +144,7 @@ fn writes_with_rwf_append_overwrite_no_record_of_the_other_node() {
     const RECORDS: usize = 300;
     on_two_mounts(|site| {
         fs::write(site.path(0, "log"), "first\n").unwrap();
-        let logs = [0, 1].map(|side| {
-            File::options()
-                .write(true)
-                .open(site.path(side, "log"))
-                .unwrap()
-        });
+        let logs = [0, 1].map(|side| open_to_write(site.path(side, "log")));
         let append = |side: usize| {
             let record = format!("{side}{side}{side}{side}{side}{side}\n");
             let written = pwritev2(

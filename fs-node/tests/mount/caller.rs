@@ -13,6 +13,8 @@ use io_uring::types::Fd;
 use io_uring::{IoUring, opcode, squeue};
 use rustix::fs::{AtFlags, RenameFlags};
 
+use crate::deep::completed;
+
 const HERE: usize = libc::AT_FDCWD as usize;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,7 +112,7 @@ impl Caller {
                 result => result as i32,
             },
         };
-        usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result))
+        completed(result)
     }
 
     pub(crate) fn rename(self, from: &Path, to: &Path, flags: RenameFlags) -> io::Result<()> {

@@ -6,12 +6,11 @@
 
 use std::fs::{self, File};
 
-use glockwork_testing::needs::has_program;
 use glockwork_testing::net::{free_address, get};
 use glockwork_testing::wait::until;
 
 use crate::site::{Site, together};
-use crate::stage::{Mounted, Stage, is_linux_before, run};
+use crate::stage::{Mounted, Stage, has_linux, is_linux_before, run};
 
 const FILES: u64 = 600;
 
@@ -208,7 +207,7 @@ fn a_first_read_on_the_other_node_leaves_the_writers_pages_cached() {
 }
 
 pub(crate) fn can_prune() -> bool {
-    has_program("linux-6.18", r"printf '6.18\n%s\n' $(uname -r) | sort -VC")
+    has_linux(6, 18)
 }
 
 #[test]

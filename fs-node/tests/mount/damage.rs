@@ -8,11 +8,10 @@ use std::path::Path;
 use fs_node::gfs2::disk::{BlockState, Dinode, IndexEntry, name_hash};
 use fs_node::gfs2::space::Bitmap;
 use fs_node::gfs2::{Blocks, file, inode};
-use glockwork_testing::wait::until;
 use glockwork_volume::{Access, Device};
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 
-use crate::stage::{Mounted, Stage, assert_eio, run};
+use crate::stage::{Mounted, Stage, assert_eio, open_to_write, run};
 
 /// The volume's blocks, while nothing has it mounted.
 struct Disk {
@@ -25,7 +24,7 @@ impl Disk {
     fn of(stage: &Stage) -> Self {
         let device = Device::open(&stage.volume, Access::Read).unwrap();
         Self {
-            file: File::options().write(true).open(&stage.volume).unwrap(),
+            file: open_to_write(&stage.volume),
             block_bytes: device.geometry().block_bytes(),
             device,
         }
@@ -345,9 +344,7 @@ fn a_linked_file_is_not_freed_if_the_bitmap_marks_it_unlinked() {
     // After a crash, the next node looks for files without a name.
     stage.mount("one", &["--alone"]).kill();
     let one = stage.mount("one", &["--alone"]);
-    until("the node has logged the damage", || {
-        one.log().contains(&format!("block {kept}:"))
-    });
+    one.await_log(&format!("block {kept}:"), 1);
     stage.sh(&one.dir, "seq 9999 | cmp - kept");
     one.unmount();
 }

@@ -17,11 +17,11 @@ pub(crate) enum Way {
     Write = 1,
 }
 
-/// The context of a thread. Its end takes the kernel tens of milliseconds.
-struct Context(usize);
+/// An AIO context for up to 64 requests. Its end takes the kernel tens of milliseconds.
+pub(crate) struct Context(pub(crate) usize);
 
 impl Context {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let mut context = 0_usize;
         // SAFETY: the kernel only writes the context.
         let status = unsafe { libc::syscall(libc::SYS_io_setup, 64_usize, &raw mut context) };
@@ -70,8 +70,10 @@ pub(crate) fn at_once(
         }
     }
     drop(mem::ManuallyDrop::into_inner(pages));
-    let bytes = |it: &[i64; 4]| {
-        usize::try_from(it[2]).map_err(|_| io::Error::from_raw_os_error(-it[2] as i32))
-    };
-    events.iter().map(bytes).sum()
+    events.iter().map(|it| completed(it[2] as i32)).sum()
+}
+
+/// Decodes a result as the kernel returns it: a count, or a negated errno.
+pub(crate) fn completed(result: i32) -> io::Result<usize> {
+    usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result))
 }

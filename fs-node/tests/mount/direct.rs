@@ -7,7 +7,7 @@ pub(crate) mod lost_reads;
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::sync::atomic::Ordering;
 use std::thread;
 
@@ -21,7 +21,7 @@ use crate::deep::{Aligned, Way, at_once};
 use crate::page::{PAGE_BYTES, Page};
 use crate::programs::has_io_uring;
 use crate::site::{Site, together};
-use crate::stage::{Stage, appender, run};
+use crate::stage::{Stage, appender, open_to_update, open_to_write, run};
 
 const SUBMITTED: &str = "mount_submitted_total";
 
@@ -37,9 +37,7 @@ fn with_a_file(workload: impl FnOnce(&Site<'_>, &Meters)) {
 }
 
 fn open_direct(site: &Site<'_>, side: usize) -> File {
-    let mut options = File::options();
-    options.read(true).write(true).custom_flags(libc::O_DIRECT);
-    options.open(site.path(side, "file")).unwrap()
+    open_to_update(site.path(side, "file"), libc::O_DIRECT)
 }
 
 fn write_page(file: &File, page: usize, byte: u8) {
@@ -157,13 +155,7 @@ fn with_disturbed(call: &str, how: &str, test: fn(&Site<'_>, &File, &dyn Fn())) 
     let site = Site::new(&stage, &mounts, "site");
     let file = open_half_written(&site);
     let strace = stage.inject(mounts[0].pid(), call, how);
-    let trace = stage.path("trace");
-    let await_call = || {
-        until(call, || {
-            fs::read_to_string(&trace).is_ok_and(|it| it.contains(call))
-        })
-    };
-    test(&site, &file, &await_call);
+    test(&site, &file, &|| stage.await_trace(call));
     drop((file, strace));
     stage.finish(mounts);
 }
@@ -288,7 +280,7 @@ pub(crate) fn read_past_a_store(site: &Site<'_>) {
         .create(true)
         .open(&path)
         .unwrap();
-    let writer = File::options().write(true).open(&path).unwrap();
+    let writer = open_to_write(&path);
     writer.write_all_at(&[1; PAGE_BYTES], 0).unwrap();
     // The write has cached the page.
     let (page, mut found) = (Page::map(&path), [0; 8]);

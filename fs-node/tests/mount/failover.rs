@@ -6,7 +6,6 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
 use std::time::Instant;
 use std::{env, thread};
 
@@ -16,23 +15,13 @@ use rustix::fs::{FlockOperation, IFlags, fcntl_lock, flock, ioctl_setflags};
 use rustix::io::Errno;
 
 use crate::far::FarDisk;
-use crate::stage::{Mounted, Plan, Stage, outcome, run};
+use crate::stage::{Mounted, Plan, Stage, open_or_create, outcome, run};
 
 const MIB: u64 = 1 << 20;
 
-fn open(path: &Path) -> File {
-    File::options()
-        .read(true)
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .open(path)
-        .unwrap()
-}
-
 /// Takes a guest's image, which must not fail for a dead host's locks.
 fn start_guest(mount: &Mounted) -> io::Result<File> {
-    let image = open(&mount.path("image"));
+    let image = open_or_create(mount.path("image")).unwrap();
     fcntl_lock(&image, FlockOperation::NonBlockingLockExclusive)?;
     image.write_all_at(&[1; 8192], 0)?;
     image.sync_all().map(|()| image)
@@ -48,7 +37,7 @@ fn fill_journal(mount: &Mounted, files: u64) {
         }
         fs::write(dir.join(number.to_string()), [1; 4096]).unwrap();
     }
-    let mut burst = open(&mount.path("burst"));
+    let mut burst = open_or_create(mount.path("burst")).unwrap();
     ioctl_setflags(&burst, IFlags::JOURNALING).unwrap();
     burst.write_all(&vec![1; files as usize * 4096]).unwrap();
     burst.sync_all().unwrap();
@@ -176,8 +165,8 @@ fn a_try_waits_for_the_fate_of_a_silent_holder_but_not_for_an_operator() {
             return;
         };
         let [holder, other] = stage.pair(flags);
-        let [held, wanted] =
-            [&holder, &other].map(|mount| ["a", "b", "c"].map(|name| open(&mount.path(name))));
+        let [held, wanted] = [&holder, &other]
+            .map(|mount| ["a", "b", "c"].map(|name| open_or_create(mount.path(name)).unwrap()));
         assert_eq!(try_all(&held), [true; 3]);
         fcntl_lock(&held[2], FlockOperation::LockExclusive).unwrap();
         assert_eq!(try_all(&wanted), [false; 3]);

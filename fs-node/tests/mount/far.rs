@@ -20,7 +20,7 @@ use fuser::{
 };
 use rustix::fs::{FallocateFlags, fallocate};
 
-use crate::stage::{LOCKSPACE, Stage, run};
+use crate::stage::{LOCKSPACE, Plan, Stage, open_to_update, run};
 
 const DELAY: Duration = Duration::from_millis(1);
 const BYTES_PER_SECOND: f64 = 110e6;
@@ -77,6 +77,15 @@ impl FarDisk {
         Self::of_image(&image, &dir)
     }
 
+    /// Works like [`Self::for_stage`], with a new stage for a long test.
+    pub(crate) fn with_stage(size: &str, flags: &[&str]) -> Option<(Self, Stage)> {
+        let mut stage = Stage::with(Plan {
+            watchdog_seconds: 900,
+            ..Plan::default()
+        })?;
+        Some((Self::for_stage(&mut stage, size, flags), stage))
+    }
+
     /// Serves `image` as the file `disk` in the new directory `dir`.
     pub(crate) fn of_image(image: &Path, dir: &Path) -> Self {
         fs::create_dir(dir).unwrap();
@@ -91,7 +100,7 @@ impl FarDisk {
                 answer();
             }
         });
-        let image = File::options().read(true).write(true).open(image).unwrap();
+        let image = open_to_update(image, 0);
         let disk = Disk {
             image,
             state: Arc::clone(&state),

@@ -50,11 +50,6 @@ fn errno<T>(result: io::Result<T>) -> Option<Errno> {
     Errno::from_io_error(&result.err()?)
 }
 
-fn free_bytes(mount: &Mounted) -> u64 {
-    let numbers = sys::statvfs(&mount.dir).unwrap();
-    numbers.f_bfree * numbers.f_frsize
-}
-
 /// Writes until a write fails, and returns its error.
 fn fill(mut file: File) -> Option<Errno> {
     let bytes = vec![0xee; 128 << 10];
@@ -158,9 +153,9 @@ fn a_temporary_file_gets_a_name_or_is_freed() {
             assert_eq!(file.metadata().unwrap().nlink(), 0);
             file
         };
-        let free = free_bytes(one);
+        let free = one.free_bytes();
         drop(temporary());
-        until("the file is freed", || free_bytes(one) == free);
+        until("the file is freed", || one.free_bytes() == free);
         let file = temporary();
         let path = format!("/proc/self/fd/{}", file.as_raw_fd());
         sys::linkat(CWD, path, CWD, one.path("f"), AtFlags::SYMLINK_FOLLOW).unwrap();
@@ -172,12 +167,12 @@ fn a_temporary_file_gets_a_name_or_is_freed() {
 #[test]
 fn a_file_that_another_node_has_freed_does_not_come_back() {
     on_pair(|stage, one, other| {
-        let free = free_bytes(one);
+        let free = one.free_bytes();
         stage.sh(&one.dir, "seq 9999 >f");
         let flags = OFlags::PATH | OFlags::CLOEXEC;
         let known = sys::open(other.path("f"), flags, Mode::empty()).unwrap();
         fs::remove_file(one.path("f")).unwrap();
-        until("the file is freed", || free_bytes(one) == free);
+        until("the file is freed", || one.free_bytes() == free);
         let read = fs::read(format!("/proc/self/fd/{}", known.as_raw_fd()));
         assert!(matches!(errno(read), Some(Errno::STALE | Errno::NOENT)));
     });
@@ -208,7 +203,7 @@ fn data_and_holes_are_found_at_any_offset() {
 #[test]
 fn a_removed_files_space_is_reusable_at_once_and_reads_as_zeros() {
     on_pair(|stage, one, other| {
-        let free = free_bytes(one);
+        let free = one.free_bytes();
         // A shell does the writing: if this process had the file open, another test's fork could delay its freeing.
         let said = stage.sh(
             &one.dir,
@@ -218,7 +213,7 @@ fn a_removed_files_space_is_reusable_at_once_and_reads_as_zeros() {
             said.starts_with("yes: standard output: No space left"),
             "{said}"
         );
-        assert!(free_bytes(one) == 0 && stat(one, "big").len() > free - MIB);
+        assert!(one.free_bytes() == 0 && stat(one, "big").len() > free - MIB);
         fs::remove_file(one.path("big")).unwrap();
         let file = open(one.path("f"));
         sys::fallocate(&file, KEEP, 0, free - MIB).unwrap();
@@ -314,9 +309,9 @@ fn trimming_discards_only_free_blocks() {
     on_pair(|stage, one, other| {
         let kept = vec![7; 1 << 20];
         fs::write(other.path("kept"), &kept).unwrap();
-        let free = free_bytes(one);
+        let free = one.free_bytes();
         stage.sh(&one.dir, "fallocate -l 8M gone; rm gone");
-        until("the file is freed", || free_bytes(one) + 2 * MIB > free);
+        until("the file is freed", || one.free_bytes() + 2 * MIB > free);
         let stored = || fs::metadata(&stage.volume).unwrap().blocks() * 512;
         let before = stored();
         stage.sh(&one.dir, "fstrim .; ! fstrim -o 1T .");

@@ -100,11 +100,7 @@ impl Drop for Ending<'_> {
 
 #[test]
 fn a_frozen_volumes_copy_is_clean_and_complete() {
-    let plan = Plan {
-        size: "128m",
-        ..Plan::default()
-    };
-    let Some(stage) = Stage::with(plan) else {
+    let Some(stage) = Stage::of_size("128m") else {
         return;
     };
     let mounts = stage.pair(&[]);

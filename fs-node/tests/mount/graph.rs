@@ -335,7 +335,7 @@ fn files_are_found_by_path_and_number_and_shown_with_their_bytes() {
     }
 
     let script = "until [ -e stop ]; do echo >>one/idle; echo >>other/idle; sleep 0.1; done";
-    let mut bouncing = stage.command("sh").args(["-c", script]).spawn().unwrap();
+    let mut bouncing = stage.start(script);
     prints(
         &stage,
         &["top", "--once", "--size", "300x40"],

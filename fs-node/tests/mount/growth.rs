@@ -13,7 +13,7 @@ use glockwork_testing::wait::until;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::stage::{LOCKSPACE, Stage, fails, run, succeeds};
+use crate::stage::{LOCKSPACE, Stage, fails, open_to_write, run, succeeds};
 
 /// Replaces the stage's volume by one of `mib` MiB with this number of journals.
 pub(crate) fn make_volume(stage: &Stage, journals: &str, mib: u64) {
@@ -24,8 +24,7 @@ pub(crate) fn make_volume(stage: &Stage, journals: &str, mib: u64) {
 }
 
 pub(crate) fn enlarge(path: &Path, mib: u64) {
-    let file = File::options().write(true).open(path).unwrap();
-    file.set_len(mib << 20).unwrap();
+    open_to_write(path).set_len(mib << 20).unwrap();
 }
 
 pub(crate) fn try_size_mib(dir: &Path) -> std::io::Result<u64> {

@@ -21,9 +21,9 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::page::Page;
-use crate::pause::{self, await_log, cut_off};
+use crate::pause::{self, cut_off};
 use crate::rejoin::await_purge;
-use crate::stage::{Mounted, Stage, fails, is_linux_before, run, umount};
+use crate::stage::{Mounted, Stage, fails, has_linux, is_linux_before, run, thread_files, umount};
 use crate::stops::Stop;
 
 pub(crate) fn has_loop_devices() -> bool {
@@ -36,12 +36,10 @@ fn small_stage() -> Option<Stage> {
 
 /// Returns the id of the daemon's process `glockwork-sync`.
 fn helper_of(mount: &Mounted) -> u32 {
-    let threads = fs::read_dir(format!("/proc/{}/task", mount.pid())).unwrap();
-    let lists = threads.flat_map(|it| fs::read_to_string(it.unwrap().path().join("children")));
     let is_helper = |id: &&str| {
         fs::read_to_string(format!("/proc/{id}/comm")).is_ok_and(|it| it == "glockwork-sync\n")
     };
-    let children = String::from_iter(lists);
+    let children = String::from_iter(thread_files(mount.pid(), "children"));
     let helper = children.split_whitespace().find(is_helper);
     helper.expect("a helper").parse().unwrap()
 }
@@ -64,12 +62,7 @@ fn has_exited(process: u32) -> bool {
 
 /// Returns whether the kernel sends SYNCFS, so that each caller of `syncfs` gets its own result.
 fn has_syncfs_request() -> bool {
-    has(
-        "linux-6.18",
-        (!is_linux_before(6, 18))
-            .then_some(())
-            .ok_or("an older kernel"),
-    )
+    has_linux(6, 18)
 }
 
 /// Holds the daemon's periodic commits, so that only a program's call can make a change durable.
@@ -273,13 +266,13 @@ fn syncfs_succeeds_in_a_pause_and_reports_a_loss_on_the_new_mount() {
     assert_eq!(syncfs(&root), Ok(()));
     await_purge(&stage);
     run(&mut stage.dlm(&["fault", "heal"]));
-    await_log(&one, ": joined again", 1);
+    one.await_log(": joined again", 1);
     assert_eq!(syncfs(&root), Ok(()));
 
     // A `sync` by any other process of the host, such as fsck.gfs2, can flush the change just before the fault.
     let has_lost = (2..12).any(|rejoins| {
         lose_a_change(&stage, &one, &format!("lost{rejoins}"));
-        await_log(&one, ": joined again", rejoins);
+        one.await_log(": joined again", rejoins);
         one.log().contains("on a new mount")
     });
     assert!(has_lost);
@@ -298,7 +291,7 @@ fn without_its_helper_a_mount_flushes_each_change() {
     fs::write(one.path("before"), "1").unwrap();
     let helper = Pid::from_raw(helper_of(&one).cast_signed()).unwrap();
     kill_process(helper, Signal::KILL).unwrap();
-    await_log(&one, "flushes each change", 1);
+    one.await_log("flushes each change", 1);
     fs::write(one.path("after"), "2").unwrap();
     stage.kill_and_expire(one);
     assert_eq!(stage.sh(&other.dir, "cat before after"), "12");

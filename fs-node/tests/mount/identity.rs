@@ -14,15 +14,11 @@ use glockwork_testing::wait::until;
 use glockwork_volume::{Access, Device};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::stage::{LOCKSPACE, Mounted, Stage, fails, run, succeeds, umount};
+use crate::stage::{LOCKSPACE, Stage, fails, open_to_write, run, succeeds, umount};
 
 /// Shortens the lease, because refusing a mount and moving a volume to another cluster each take one.
 fn stage() -> Option<Stage> {
     Stage::short_lease()
-}
-
-fn save(stage: &Stage, mount: &Mounted, name: &str) {
-    stage.sh(&mount.dir, &format!("echo {name} >{name}; sync {name} ."));
 }
 
 fn copy(stage: &Stage, name: &str) {
@@ -66,7 +62,7 @@ fn a_copy_or_a_volume_with_the_same_lockspace_is_refused_while_the_original_is_m
         .arg(format!("staging:{LOCKSPACE}"))
         .args(["namesake", "64m"]));
     let one = stage.mount("one", &[]);
-    save(&stage, &one, "before");
+    stage.save(&one, "before");
     copy(&stage, "snapshot");
     thread::scope(|scope| {
         for volume in ["cold", "snapshot", "namesake"] {
@@ -80,7 +76,7 @@ fn a_copy_or_a_volume_with_the_same_lockspace_is_refused_while_the_original_is_m
     });
     let beside = stage.mount_from("beside", &stage.path("snapshot"), &["--lockspace", "copy"]);
     let other = stage.mount("other", &[]);
-    save(&stage, &one, "after");
+    stage.save(&one, "after");
     one.kill();
     assert_eq!(stage.sh(&other.dir, "cat *"), "after\nbefore\n");
     assert_eq!(stage.sh(&beside.dir, "cat *"), "before\n");
@@ -92,7 +88,7 @@ fn mounting_a_copy_first_after_a_crash_loses_no_data_of_the_original() {
     let Some(stage) = stage() else { return };
     copy(&stage, "cold");
     let one = stage.mount("one", &[]);
-    save(&stage, &one, "kept");
+    stage.save(&one, "kept");
     one.kill();
     let cold = stage.mount_from("copy", &stage.path("cold"), &[]);
     assert!(cold.log().contains("the journal of one is not replayed"));
@@ -108,7 +104,7 @@ fn a_replay_that_finds_no_journal_fails_and_releases_no_lock() {
     let other = stage.mount("other", &["--fenced"]);
     copy(&stage, "older");
     let one = stage.mount("one", &["--fenced"]);
-    save(&stage, &one, "lost");
+    stage.save(&one, "lost");
     one.kill();
     // Only the dead node's journal goes back. The survivor would notice by itself if the whole disk did.
     let older = Device::find(&stage.path("older"), Access::Read).unwrap();
@@ -127,9 +123,7 @@ fn a_replay_that_finds_no_journal_fails_and_releases_no_lock() {
     });
     let listed = fs::read_dir(&other.dir).and_then(|mut names| names.next().transpose());
     assert_eq!(listed.unwrap_err().raw_os_error(), Some(libc::EIO));
-    until("the survivor says why", || {
-        other.log().contains("had journal 1")
-    });
+    other.await_log("had journal 1", 1);
 }
 
 #[test]
@@ -150,7 +144,7 @@ fn another_cluster_or_lockspace_is_refused_with_the_name_of_the_first() {
         );
         assert!(said.contains(&first), "{said}");
     }
-    save(&stage, &one, "kept");
+    stage.save(&one, "kept");
     one.unmount();
     assert_eq!(owner(&stage), None, "the last node frees the volume");
     let moved = stage.mount("moved", &["--endpoints", &endpoints]);
@@ -168,10 +162,7 @@ fn offline_commands_see_the_nodes_of_a_cluster_that_they_do_not_ask() {
     copy(&stage, "afar");
     fs::create_dir(second.path("at")).unwrap();
     let near = File::open(&stage.volume).unwrap();
-    let afar = File::options()
-        .write(true)
-        .open(stage.path("afar"))
-        .unwrap();
+    let afar = open_to_write(stage.path("afar"));
     for words in [
         "replay",
         "quotacheck",
@@ -206,10 +197,10 @@ fn a_crashed_volume_moves_to_a_new_cluster_and_outlives_a_server_without_data() 
         return;
     };
     let one = stage.mount("one", &["--endpoints", &second.endpoints()]);
-    save(&stage, &one, "first");
+    stage.save(&one, "first");
     one.kill();
     let one = stage.mount("one", &[]);
-    save(&stage, &one, "second");
+    stage.save(&one, "second");
     stage.crash_server(0, || one.kill());
     let one = stage.mount("one", &["--wait", "60"]);
     assert_eq!(stage.sh(&one.dir, "cat *"), "first\nsecond\n");
@@ -225,7 +216,7 @@ fn missing_heartbeats_allow_no_takeover_of_a_volume_that_needs_a_fence() {
         return;
     };
     let one = stage.mount("one", &["--fenced", "--endpoints", &second.endpoints()]);
-    save(&stage, &one, "kept");
+    stage.save(&one, "kept");
     one.kill();
     let said = refusal(&stage, "early", "volume", &[]);
     assert!(
@@ -256,7 +247,7 @@ fn missing_heartbeats_allow_no_takeover_while_a_node_waits_for_its_disk() {
     };
 
     let one = stage.mount("one", &[]);
-    save(&stage, &one, "before");
+    stage.save(&one, "before");
     let stop = stage.stop_at(&one, &["before-beat"]);
     stop.await_arrival();
     let hangs = |said: String| assert!(said.contains("device does not respond"), "{said}");
@@ -294,7 +285,7 @@ fn missing_heartbeats_allow_no_takeover_while_a_node_waits_for_its_disk() {
     kill_process(pid, Signal::CONT).unwrap();
     assert_eq!(replay.wait().unwrap().code(), Some(1));
     drop(stop);
-    save(stage, &one, "after");
+    stage.save(&one, "after");
     assert_eq!(stage.sh(&one.dir, "cat *"), "after\nbefore\n");
     stage.finish([one]);
 }
@@ -305,7 +296,7 @@ fn a_copy_is_recognized_because_it_gets_no_heartbeats() {
         return;
     };
     let one = stage.mount("one", &[]);
-    save(&stage, &one, "kept");
+    stage.save(&one, "kept");
     copy(&stage, "moved");
     copy(&stage, "replayed");
     let said = failure(&mut stage.fs_node(&["replay", "replayed"]));
@@ -322,9 +313,7 @@ fn a_node_withdraws_if_its_volume_is_reformatted() {
     let Some(stage) = stage() else { return };
     let one = stage.mount("one", &[]);
     stage.overwrite(OWNER_OFFSET, &[0; SECTOR_BYTES]);
-    until("the node says why", || {
-        one.log().contains("overwritten the start of the volume")
-    });
+    one.await_log("overwritten the start of the volume", 1);
     until("the mount fails", || {
         fs::create_dir(one.path("new")).is_err_and(|error| error.raw_os_error() == Some(libc::EIO))
     });

@@ -76,8 +76,7 @@ impl Scene {
         let reader = reader.arg(self.other.path("in/0")).stdout(Stdio::null());
         let reader = reader.spawn().expect("cat starts");
         until("the write-back has begun", || {
-            let trace = fs::read_to_string(self.stage.path("trace")).unwrap_or_default();
-            trace.matches("pwritev(").count() >= writes
+            self.stage.trace().matches("pwritev(").count() >= writes
         });
         reader
     }

@@ -11,7 +11,9 @@ use glockwork_testing::wait::until;
 use rustix::process::Signal;
 
 use crate::page::{PAGE_BYTES, Page};
-use crate::stage::{Mounted, Plan, Stage, assert_eio, outcome, run, umount};
+use crate::stage::{
+    Mounted, Plan, Stage, assert_eio, open_to_update, open_to_write, outcome, run, umount,
+};
 
 fn content(number: usize) -> Vec<u8> {
     vec![number as u8; 1 + number * 2_741 % 50_000]
@@ -98,7 +100,7 @@ impl Cached {
         let path = mount.path("file");
         fs::write(&path, [1; 2 * PAGE_BYTES]).unwrap();
         fs::read(&path).unwrap();
-        let file = File::options().read(true).write(true).open(&path).unwrap();
+        let file = open_to_update(&path, 0);
         file.sync_all().unwrap();
         let page = Page::map(&path);
         page.word().store(2, SeqCst);
@@ -120,7 +122,7 @@ impl Cached {
         ] {
             assert_eio(result, call);
         }
-        until("the daemon says why", || mount.log().contains("EIO"));
+        mount.await_log("EIO", 1);
         drop(self);
         umount(&mount.dir);
         assert_eq!(mount.wait().code(), Some(1));
@@ -135,8 +137,9 @@ fn an_evicted_node_has_no_page_left_when_the_other_writes() {
     let [one, other] = stage.pair(&[]);
     let cached = Cached::on(&one);
     run(&mut stage.dlm(&["evict", "one"]));
-    let file = File::options().write(true).open(other.path("file"));
-    file.unwrap().write_all(&[3; 2 * PAGE_BYTES]).unwrap();
+    open_to_write(other.path("file"))
+        .write_all(&[3; 2 * PAGE_BYTES])
+        .unwrap();
     cached.check_that_all_fails(one);
     other.unmount();
     let again = stage.mount("one", &[]);

@@ -9,6 +9,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use glockwork_testing::wait::until;
 
 use crate::site::{Site, together};
+use crate::stage::open_to_update;
 
 /// Describes the paths that the changes touch. Lookups come first, because a listing would refresh the names.
 fn view(site: &Site<'_>, side: usize) -> Vec<String> {
@@ -107,7 +108,7 @@ pub(crate) fn an_unlinked_file_stays_open_elsewhere(site: &Site<'_>) {
     let text = "old ".repeat(5_000);
     fs::write(site.path(0, "file"), &text).unwrap();
     let path = site.path(1, "file");
-    let file = File::options().read(true).write(true).open(&path).unwrap();
+    let file = open_to_update(&path, 0);
     fs::remove_file(site.path(0, "file")).unwrap();
     assert!(!fs::exists(path).unwrap());
     // These files would get the unlinked file's blocks if they were free.

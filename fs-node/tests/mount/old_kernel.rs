@@ -1,4 +1,4 @@
-//! Runs a test of this program again in an emulated machine with the oldest supported kernel.
+//! Runs a script, or a test of this program again, in an emulated machine with the oldest supported kernel.
 
 use std::env;
 use std::path::PathBuf;
@@ -26,21 +26,36 @@ pub(crate) fn run_in_guest(test: &str, modules: &[&str], variables: &str, inside
     if env::var_os(INSIDE).is_some() {
         return inside();
     }
+    if !has_gfs2_utils() {
+        return;
+    }
+    let tests = env::current_exe().expect("this program");
+    let script = format!(
+        "uname -r; dmesg -n 5
+        export GLOCKWORK_REQUIRE=fuse,gfs2-utils,cgroup,loop GLOCKWORK_PROGRAMS=/applets GLOCKWORK_THREADS=30
+        export {INSIDE}=1 {variables}
+        {tests:?} --nocapture {test} | cat"
+    );
+    let modules = [&["fuse", "loop"][..], modules].concat();
+    run_script(&modules, &TOOLS, &[tests], &script);
+}
+
+/// Runs a script in a guest that has loaded these kernel `modules`. The guest has our programs and the host's `tools`
+/// in its `PATH`, and the host's `files` at their own paths.
+pub(crate) fn run_script(modules: &[&str], tools: &[&str], files: &[PathBuf], script: &str) {
     let Some(emulator) = Emulator::find() else {
         return;
     };
     let directory = PathBuf::from(format!("{}.modules", emulator.kernel.display()));
-    if !has("old-modules", directory.read_dir()) || !has_gfs2_utils() {
+    if !has("old-modules", directory.read_dir()) {
         return;
     }
-    let tests = env::current_exe().expect("this program");
-    let tools = TOOLS.map(|name| installed(name).expect("a tool"));
-    let programs = ["fs-node", "dlm", "dlm-server"].map(program);
-    let mut files = [&tools[..], &programs].concat();
-    let links = Vec::from_iter(files.iter().map(|file| format!("{file:?}"))).join(" ");
-    files.push(tests.clone());
+    let tools = tools.iter().map(|name| installed(name).expect("a tool"));
+    let programs = Vec::from_iter(tools.chain(["fs-node", "dlm", "dlm-server"].map(program)));
+    let links = Vec::from_iter(programs.iter().map(|file| format!("{file:?}"))).join(" ");
+    let mut files = [&programs[..], files].concat();
     let mut loading = String::new();
-    for name in ["fuse", "loop"].iter().chain(modules) {
+    for name in modules {
         let module = directory.join(format!("{name}.ko"));
         // A newer kernel has some of the modules built in.
         if module.exists() {
@@ -48,13 +63,6 @@ pub(crate) fn run_in_guest(test: &str, modules: &[&str], variables: &str, inside
             files.push(module);
         }
     }
-    let script = format!(
-        "uname -r; dmesg -n 5
-        {loading}
-        ln -sf {links} /applets
-        export GLOCKWORK_REQUIRE=fuse,gfs2-utils,cgroup,loop GLOCKWORK_PROGRAMS=/applets GLOCKWORK_THREADS=30
-        export {INSIDE}=1 {variables}
-        {tests:?} --nocapture {test} | cat"
-    );
+    let script = format!("{loading}ln -sf {links} /applets\n{script}");
     emulator.run(&files, &script, |_, _| ());
 }

@@ -18,7 +18,9 @@ use rustix::fs::FlockOperation::{self, LockExclusive, NonBlockingLockExclusive};
 
 use crate::page::{PAGE_BYTES, Page};
 use crate::python::Python;
-use crate::stage::{Mounted, Plan, Stage, appender, assert_eio, fails, is_mounted, run};
+use crate::stage::{
+    Mounted, Plan, Stage, appender, assert_eio, fails, is_mounted, open_to_write, run,
+};
 use crate::stops::Stop;
 
 /// Copies a line from standard input, with `read` alone. Other programs ask for the attributes first, and would wait
@@ -34,10 +36,6 @@ pub(crate) fn stage() -> Option<Stage> {
         server_flags: &["--data", "server", "--allow-faults"],
         ..Plan::default()
     })
-}
-
-pub(crate) fn await_log(mount: &Mounted, words: &str, count: usize) {
-    until(words, || mount.log().matches(words).count() >= count);
 }
 
 /// Ends the lease of a mount that is cut off, in two steps. In between, the mount saves its changes.
@@ -57,7 +55,7 @@ fn pause(stage: &Stage, mount: &Mounted) {
 
 /// Waits until a mount has paused, and its kernel has lost its caches.
 fn await_pause(stage: &Stage, mount: &Mounted) {
-    await_log(mount, ": paused: ", 1);
+    mount.await_log(": paused: ", 1);
     // The daemon drops the cached attributes last, after the pages.
     until("a stat of the root blocks", || {
         let mut stat = stage.command("timeout");
@@ -189,7 +187,7 @@ fn programs_wait_through_an_outage_and_see_no_error() {
     let refused = lock(&rival, NonBlockingLockExclusive).unwrap_err();
     assert_eq!(refused.kind(), std::io::ErrorKind::WouldBlock);
     drop(rival);
-    await_log(&one, ": resumed after ", 1);
+    one.await_log(": resumed after ", 1);
     drop(cached);
     stage.finish([one, other]);
 }
@@ -245,7 +243,7 @@ fn waiting_programs_can_be_killed_and_leave_nothing_behind() {
         programs.push(start("mkdir one/never"));
         programs.into_iter().for_each(kill);
     });
-    await_log(&one, ": resumed after ", 1);
+    one.await_log(": resumed after ", 1);
     assert!(!one.path("never").exists());
     drop(held);
     stage.sh(&other.dir, "flock locked true");
@@ -272,13 +270,14 @@ fn a_paused_node_that_is_declared_dead_shows_nothing_that_another_has_changed() 
     let mut file = File::open(one.path("file")).unwrap();
     file.seek(SeekFrom::Start(63 * PAGE_BYTES as u64)).unwrap();
     run(&mut stage.dlm(&["fault", "partition", "1,one"]));
-    let changed = File::options().write(true).open(other.path("file"));
-    changed.unwrap().write_all(&[3; 64 * PAGE_BYTES]).unwrap();
+    open_to_write(other.path("file"))
+        .write_all(&[3; 64 * PAGE_BYTES])
+        .unwrap();
     let reader = start_waiting(&stage, READ_LINE, file);
     run(&mut stage.dlm(&["fault", "heal"]));
     assert_eq!(reader.wait_with_output().unwrap().stdout, b"");
     assert_eq!(storer.wait().unwrap().signal(), Some(libc::SIGBUS));
-    await_log(&one, "declared the session dead", 1);
+    one.await_log("declared the session dead", 1);
     assert!(fs::read(other.path("file")).unwrap() == [3; 64 * PAGE_BYTES]);
     one.kill();
     stage.finish([other]);
@@ -324,7 +323,7 @@ fn a_submission_that_hangs_in_the_outage_writes_nothing_without_a_lease() {
     stage.sh(&one.dir, "head -c 64k /dev/zero >file; sync file");
     let stop = stage.stop_at(&one, &["before-submission"]);
     let script = "yes | dd of=one/file bs=4k count=16 iflag=fullblock oflag=direct conv=notrunc";
-    let mut writer = stage.command("sh").args(["-c", script]).spawn().unwrap();
+    let mut writer = stage.start(script);
     stop.await_arrival();
     stage.crash_server(0, || release_into_pause(&stage, &one, stop));
     assert!(writer.wait().unwrap().success());
@@ -397,12 +396,12 @@ fn a_paused_node_withdraws_if_another_machine_has_mounted_its_volume_meanwhile()
         let alone = stage.mount_from("alone", &afar, &["--alone", "--no-cluster-check"]);
         fs::write(alone.path("file"), "new").unwrap();
         alone.unmount();
-        let volume = File::options().write(true).open(&stage.volume).unwrap();
+        let volume = open_to_write(&stage.volume);
         volume.write_all_at(&fs::read(&afar).unwrap(), 0).unwrap();
         volume.sync_all().unwrap();
     });
     assert_eio(fs::read(one.path("file")), "read");
-    await_log(&one, "until you unmount it", 1);
+    one.await_log("until you unmount it", 1);
     one.kill();
     stage.fsck();
 }

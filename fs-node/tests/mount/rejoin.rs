@@ -15,7 +15,7 @@ use glockwork_testing::needs::has_strace;
 use glockwork_testing::wait::until;
 use rustix::fs::FlockOperation::{LockExclusive, Unlock};
 
-use crate::pause::{await_log, cut_off, lock, stage};
+use crate::pause::{cut_off, lock, stage};
 use crate::python::Python;
 use crate::site::together;
 use crate::stage::{Mounted, Stage, appender, assert_eio, is_mounted, run, succeeds};
@@ -99,7 +99,7 @@ fn after_a_rejoin_without_a_loss_only_open_files_that_were_removed_fail() {
     lose(&stage, &one, || {
         stage.sh(&other.dir, "echo newer >home/read; rm removed");
     });
-    await_log(&one, ": joined again", 1);
+    one.await_log(": joined again", 1);
     assert_eq!(shell.wait_with_output().unwrap().stdout, b"newer\n");
     assert_eq!(io::read_to_string(&read).unwrap(), "newer\n");
     log.write_all(b"after\n").unwrap();
@@ -116,7 +116,7 @@ fn after_a_rejoin_without_a_loss_only_open_files_that_were_removed_fail() {
 
     // The node that has rejoined can die and rejoin too.
     lose(&stage, &one, || {});
-    await_log(&one, ": joined again", 2);
+    one.await_log(": joined again", 2);
     log.write_all(b"again\n").unwrap();
     assert_eq!(
         stage.sh(&other.dir, "cat removed; tail -1 log"),
@@ -134,15 +134,11 @@ fn a_dead_mount_stays_out_until_programs_release_their_lost_locks() {
     let held = File::create(one.path("lock")).unwrap();
     lock(&held, LockExclusive).unwrap();
     lose(&stage, &one, || {});
-    await_log(
-        &one,
-        &format!("lost lock on {}", one.path("lock").display()),
-        1,
-    );
+    one.await_log(&format!("lost lock on {}", one.path("lock").display()), 1);
     stage.sh(&other.dir, "flock lock sleep 2");
     assert_eio(fs::write(one.path("guarded"), "by the lost lock"), "write");
     assert_eio(lock(&held, Unlock), "unlock");
-    await_log(&one, ": joined again", 1);
+    one.await_log(": joined again", 1);
     assert_crashed(lock(&held, LockExclusive));
     stage.sh(&one.dir, "flock lock touch guarded");
     drop(held);
@@ -188,7 +184,7 @@ fn a_lock_whose_release_waits_in_the_pause_is_lost_too() {
                 }
             });
         });
-        await_log(&one, "joined again as", count);
+        one.await_log("joined again as", count);
         assert_eq!(
             holder.ask("os.fsync(kept)"),
             "ENOTCONN",
@@ -225,7 +221,7 @@ fn an_unlock_between_the_end_of_the_session_and_the_failure_hides_no_lost_lock()
         });
         drop(stops);
     });
-    await_log(&one, "joined again as", 1);
+    one.await_log("joined again as", 1);
     assert_eq!(holder.ask("os.fsync(file)"), "ENOTCONN");
     assert!(one.log().contains("an open file has lost its lock"));
     stage.finish([one, other]);
@@ -244,7 +240,7 @@ fn replace_twice(is_old: bool) {
         let refuse = || stage.inject(one.pid(), "move_mount", "error=EINVAL:when=1");
         let mut holder = lose_lock(&stage, &one, || strace = is_old.then(refuse));
         together::<2, _>(|thread, goes_on| match thread {
-            0 => await_log(&one, "on a new mount", count),
+            0 => one.await_log("on a new mount", count),
             _ => {
                 while goes_on(true) {
                     let found = fs::exists(one.path("lock"));
@@ -281,7 +277,7 @@ fn a_mount_that_cannot_be_replaced_stays_failed_and_says_why() {
     let sh = |script| drop(stage.sh(&stage.path(""), script));
     let mut holder = lose_lock(&stage, &one, || sh("mount -c -t tmpfs cover one"));
     let why = "mount it again: an open file has lost its lock, and the mount cannot be replaced: the mount was moved";
-    await_log(&one, why, 1);
+    one.await_log(why, 1);
     assert_eq!(holder.ask("os.fsync(file)"), "EIO");
     sh("umount -c one");
     assert_eio(fs::metadata(one.path("lock")), "stat");
@@ -302,7 +298,7 @@ fn a_mount_that_was_evicted_or_told_to_withdraw_stays_out() {
     });
     run(&mut stage.dlm(&["node", "withdraw", "other"]));
     for mount in [one, other] {
-        await_log(&mount, "until you unmount it", 1);
+        mount.await_log("until you unmount it", 1);
         assert_eio(fs::metadata(mount.path("file")), "stat");
         mount.kill();
     }

@@ -13,19 +13,18 @@ use rustix::fs::FlockOperation::LockExclusive;
 use rustix::process::Signal;
 
 use crate::costs::Meters;
-use crate::pause::{await_log, lock};
+use crate::pause::lock;
 use crate::stage::{Stage, fails, has_root, run, succeeds};
 
 #[test]
 fn a_mount_names_the_lock_or_the_kernel_that_a_request_waits_for() {
     let Some(stage) = Stage::small() else { return };
     let [one, other] = stage.pair(&[]);
-    let start = |script: &str| stage.command("sh").args(["-c", script]).spawn().unwrap();
     stage.await_request(&one, &["No requests are pending."]);
 
     let held = File::create(one.path("lock")).unwrap();
     lock(&held, LockExclusive).unwrap();
-    let mut waiter = start("exec flock other/lock true");
+    let mut waiter = stage.start("exec flock other/lock true");
     let request = format!(
         "flock[{}] flock {}",
         waiter.id(),
@@ -40,7 +39,7 @@ fn a_mount_names_the_lock_or_the_kernel_that_a_request_waits_for() {
 
     stage.sh(&one.dir, "seq 9999 >file; cat file");
     let stop = stage.stop_at(&one, &["before-kernel-call"]);
-    let mut writer = start("echo more >>other/file");
+    let mut writer = stage.start("echo more >>other/file");
     stage.await_request(&other, &["other/file", "waits for glock 2/", "held by one"]);
     stage.await_request(
         &one,
@@ -57,7 +56,7 @@ fn an_injected_stall_is_named_as_a_wait_for_the_disk() {
     let one = stage.mount("one", &["--allow-faults"]);
     run(&mut stage.dlm(&["node", "store", "one", "stall"]));
     let script = "echo x >one/file; sync one/file";
-    let mut writer = stage.command("sh").args(["-c", script]).spawn().unwrap();
+    let mut writer = stage.start(script);
     stage.await_request(&one, &["a disk request"]);
     run(&mut stage.dlm(&["node", "store", "one", "works"]));
     assert!(writer.wait().unwrap().success());
@@ -116,7 +115,7 @@ fn the_log_has_the_requests_on_demand_and_no_other_user_gets_them() {
     let mut mount = stage.mount_command("one", &stage.volume, &[]);
     let one = stage.mount_by("one", mount.env("RUST_LOG", "fs_node::mount=trace"));
     fs::write(one.path("traced"), "x").unwrap();
-    await_log(&one, "one/traced\" errno=0", 1);
+    one.await_log("one/traced\" errno=0", 1);
     fails(
         &mut stage.fs_node(&["requests", "."]),
         1,

@@ -25,7 +25,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::pause::cut_off;
-use crate::stage::{Mounted, Plan, Stage, run, succeeds};
+use crate::stage::{Mounted, Plan, Stage, run, succeeds, thread_files};
 use crate::views::metric;
 
 const FENCED: &[&str] = &["--fenced"];
@@ -366,9 +366,7 @@ impl Remote {
     fn disturb_write(&self, one: &Mounted, how: &str) -> (Killed, Killed) {
         let strace = self.stage.inject(one.pid(), "pwritev", how);
         let writer = Killed(self.overwrite().spawn().unwrap());
-        until("the write has begun", || {
-            fs::read_to_string(self.stage.path("trace")).is_ok_and(|it| it.contains("late"))
-        });
+        self.stage.await_trace("late");
         (strace, writer)
     }
 
@@ -376,7 +374,7 @@ impl Remote {
     fn fail_over(&self, one: &Mounted) {
         let (strace, mut writer) = self.disturb_write(one, "error=ENOLINK");
         until("the write is repeated", || {
-            let trace = fs::read_to_string(self.stage.path("trace")).unwrap();
+            let trace = self.stage.trace();
             trace.lines().filter(|line| line.contains("late")).count() > 1
         });
         end_between_injections(strace, one.pid());
@@ -427,12 +425,7 @@ impl Remote {
 /// replacing its result later, so a call that it leaves in between fails with `ENOSYS`.
 fn end_between_injections(strace: Killed, pid: u32) {
     let signal = |signal| kill_process(Pid::from_child(&strace.0), signal).unwrap();
-    let has_call = |start: &str| {
-        let mut threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap().flatten();
-        threads.any(|it| {
-            fs::read_to_string(it.path().join("syscall")).is_ok_and(|it| it.starts_with(start))
-        })
-    };
+    let has_call = |start: &str| thread_files(pid, "syscall").any(|it| it.starts_with(start));
     until("strace is stopped between two injections", || {
         signal(Signal::STOP);
         until("strace and the process stand still", || {
@@ -553,9 +546,7 @@ fn a_node_whose_writes_are_settled_rejoins_and_restarts_without_a_fence() {
     assert!(writer.0.wait().unwrap().success());
     remote.stage.sh(&one.dir, "sync file");
     remote.cut_off_until_dead(&one);
-    until("the mount has rejoined", || {
-        one.log().contains("joined again as")
-    });
+    one.await_log("joined again as", 1);
     // A frozen node writes only its heartbeats.
     let mut freeze = remote
         .stage

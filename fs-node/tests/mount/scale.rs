@@ -10,8 +10,7 @@ use glockwork_testing::wait::until;
 
 use crate::costs::Meters;
 use crate::far::{Counts, FarDisk};
-use crate::pause::await_log;
-use crate::stage::{Mounted, Plan, Stage, run, umount};
+use crate::stage::{Stage, run, umount};
 use crate::stops::Stop;
 
 const FLAGS: &[&str] = &["--async-direct-io"];
@@ -144,14 +143,7 @@ const PYTHON: &str =
 
 fn far_stage(size: &str) -> Option<(FarDisk, Stage)> {
     has_program("python3", "python3 --version").then_some(())?;
-    let mut stage = Stage::with(Plan {
-        watchdog_seconds: 900,
-        ..Plan::default()
-    })?;
-    Some((
-        FarDisk::for_stage(&mut stage, size, &["-j2", "-J16", "-r32"]),
-        stage,
-    ))
+    FarDisk::with_stage(size, &["-j2", "-J16", "-r32"])
 }
 
 fn run_script(stage: &Stage, script: &str, file_mib: u32) {
@@ -243,12 +235,7 @@ fn a_long_operation_lets_others_work_and_ends_with_its_program() {
         // The seek, which is the shortest, reads 33 MiB in all. The others visit over 300 resource groups.
         let before = disk.counts();
         disk.with_delay(Duration::from_millis(100), || {
-            let mut shell = stage.command("sh");
-            let mut long = shell
-                .args(["-c", &format!("{PYTHON}; {script}")])
-                .current_dir(stage.path(""))
-                .spawn()
-                .unwrap();
+            let mut long = stage.start(&format!("{PYTHON}; {script}"));
             until("the operation has begun", || {
                 (disk.counts() - before).waits > 15
             });
@@ -273,7 +260,7 @@ fn a_long_operation_lets_others_work_and_ends_with_its_program() {
 /// Starts a script, and kills it once it has waited for the disk so many times.
 fn kill_after(stage: &Stage, disk: &FarDisk, waits: u64, script: &str) {
     let before = disk.counts();
-    let mut program = stage.command("sh").args(["-c", script]).spawn().unwrap();
+    let mut program = stage.start(script);
     until("the operation is under way", || {
         (disk.counts() - before).waits > waits
     });
@@ -342,7 +329,7 @@ fn a_search_for_space_ends_with_its_program() {
     };
     let one = disk.while_near(|| {
         let first = stage.mount("one", &[]);
-        let bytes = free(&first) / 1000 * 997;
+        let bytes = first.free_bytes() / 1000 * 997;
         stage.sh(
             &first.dir,
             &format!("touch file; fallocate -l {bytes} filler; ! cat /dev/zero >rest"),
@@ -374,11 +361,7 @@ fn a_large_removal_keeps_no_small_one_waiting_and_gives_its_space_to_another_nod
             "stat old; mkdir spool; cd spool; seq 300 | xargs touch",
         );
     });
-    let free = || {
-        rustix::fs::statvfs(&one.dir)
-            .map(|it| it.f_bfree * it.f_frsize)
-            .unwrap()
-    };
+    let free = || one.free_bytes();
     until("the allocation is published", || free() < 1 << 30);
     let before = free();
     disk.with_delay(Duration::from_millis(60), || {
@@ -403,12 +386,6 @@ fn a_large_removal_keeps_no_small_one_waiting_and_gives_its_space_to_another_nod
     });
 }
 
-fn free(mount: &Mounted) -> u64 {
-    rustix::fs::statvfs(&mount.dir)
-        .map(|it| it.f_bfree * it.f_frsize)
-        .unwrap()
-}
-
 #[test]
 fn an_unmount_leaves_the_rest_of_a_large_removal_to_the_next_mount() {
     let Some((disk, stage)) = far_stage("17g") else {
@@ -424,12 +401,12 @@ fn an_unmount_leaves_the_rest_of_a_large_removal_to_the_next_mount() {
     disk.with_delay(Duration::from_millis(500), || {
         fs::remove_file(one.path("old")).unwrap();
         umount(&one.dir);
-        await_log(&one, "only partly freed", 1);
+        one.await_log("only partly freed", 1);
     });
     disk.while_near(|| {
         assert!(one.wait().success());
         let one = stage.mount("one", FLAGS);
-        until("the rest is freed", || free(&one) > 16 << 30);
+        until("the rest is freed", || one.free_bytes() > 16 << 30);
         stage.finish([one]);
     });
 }

@@ -28,7 +28,7 @@ use crate::checker::calls::Mapping;
 use crate::page::PAGE_BYTES;
 use crate::python::Python;
 use crate::site::{Site, on_two_mounts, together};
-use crate::stage::{Stage, appender};
+use crate::stage::{Stage, appender, open_to_update, open_to_write};
 
 /// The number of threads. Sides 0 and 1 do the work. Two more read the file's start without a lock, and the rest keep
 /// the CPUs busy.
@@ -69,7 +69,7 @@ fn records_at_the_end(site: &Site<'_>, lock: fn(&File, FlockOperation)) {
             return 0;
         }
         let path = site.path(side, "file");
-        let mut file = File::options().read(true).write(true).open(path).unwrap();
+        let mut file = open_to_update(path, 0);
         let mut count = 0;
         while goes_on(count >= 150) {
             lock(&file, FlockOperation::LockExclusive);
@@ -102,7 +102,7 @@ fn a_read_finds_what_the_other_node_has_appended() {
                 return disturb(site, side, goes_on);
             }
             let path = site.path(side, "file");
-            let file = File::options().read(true).write(true).open(path).unwrap();
+            let file = open_to_update(path, 0);
             let (mut at, mut turns) = (0, 0);
             while goes_on(side == 0 || turns >= 150) {
                 if side == 0 {
@@ -129,8 +129,7 @@ const CUT: u64 = PAGE_BYTES as u64 + 100;
 /// keeps taking its cluster lock back, and two threads of node 1 read its last page without a lock.
 pub(crate) fn after_truncations(site: &Site<'_>, check: fn(&File)) {
     fs::write(site.path(0, "file"), letters(CUT as usize)).unwrap();
-    let options = File::options().read(true).write(true).clone();
-    let open = |node| options.open(site.path(node, "file")).unwrap();
+    let open = |node| open_to_update(site.path(node, "file"), 0);
     together::<CROWD, _>(|side, goes_on| {
         let (other, own, mut count) = (open(0), open(1), 0);
         while goes_on(side > 0 || count >= 100) {
@@ -176,8 +175,7 @@ fn a_call_waits_while_the_daemon_lacks_memory_to_correct_the_size() {
     fs::write(one.path("file"), letters(CUT as usize)).unwrap();
     let seeker = thread::spawn(move || seek_end(&file));
     until("the daemon has tried several times", || {
-        let trace = fs::read_to_string(stage.path("trace")).unwrap();
-        trace.matches("ENOMEM").count() > 5 || seeker.is_finished()
+        stage.trace().matches("ENOMEM").count() > 5 || seeker.is_finished()
     });
     drop(strace);
     seeker.join().unwrap();
@@ -200,9 +198,9 @@ fn a_read_after_a_write_ends_where_the_other_node_has_truncated() {
 fn fstat_finds_the_other_nodes_write_while_a_truncation_waits() {
     on_two_mounts(|site| {
         let own = File::create(site.path(0, "file")).unwrap();
-        let other = File::options().write(true).open(site.path(1, "file"));
+        let other = open_to_write(site.path(1, "file"));
         // The count is odd from the end of the other node's write until the end of the truncation.
-        let (other, steps) = (other.unwrap(), AtomicU64::new(0));
+        let steps = AtomicU64::new(0);
         together::<CROWD, _>(|side, goes_on| {
             let reader = File::open(site.path(0, "file")).unwrap();
             while goes_on(side > 0 || steps.load(SeqCst) >= 300) {
@@ -230,8 +228,7 @@ fn a_read_of_a_page_just_written_refreshes_the_size() {
     let [one, other] = stage.pair(&[]);
     for written in [0..PAGE_BYTES, 0..PAGE_BYTES + 50, 50..2 * PAGE_BYTES] {
         fs::write(one.path("file"), letters(4 * CUT as usize)).unwrap();
-        let options = File::options().read(true).write(true).clone();
-        let file = options.open(other.path("file")).unwrap();
+        let file = open_to_update(other.path("file"), 0);
         fs::write(one.path("file"), letters(2 * CUT as usize)).unwrap();
         let whole_page = written.start.next_multiple_of(PAGE_BYTES) as u64;
         file.write_all_at(&vec![1; written.len()], written.start as u64)
@@ -350,10 +347,7 @@ fn resize_behind(
     python.run(&format!(
         "file = Open({path:?}, {writes}); file.fstat(); file.read(ROOM)"
     ));
-    let file = File::options()
-        .write(true)
-        .open(site.path(0, name))
-        .unwrap();
+    let file = open_to_write(site.path(0, name));
     match new > old {
         true => file.write_all_at(&letters(new).as_bytes()[old..], old as u64),
         false => file.set_len(new as u64),
@@ -383,8 +377,7 @@ pub(crate) fn store_past_the_cached_end(site: &Site<'_>, rounds: usize) {
         let name = format!("stored {round}");
         fs::write(site.path(0, &name), letters(100)).unwrap();
         let mut other = appender(&site.path(0, &name));
-        let options = File::options().read(true).write(true).clone();
-        let file = options.open(site.path(1, &name)).unwrap();
+        let file = open_to_update(site.path(1, &name), 0);
         let mapping = Mapping::new(file, PAGE_BYTES, true).unwrap();
         // The page is either clean or dirty when the other node takes the file.
         match round % 2 {

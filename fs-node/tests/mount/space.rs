@@ -11,8 +11,7 @@ use std::time::{Duration, Instant};
 
 use glockwork_testing::wait::{PATIENCE, until};
 
-use crate::pause::await_log;
-use crate::stage::{Mounted, Plan, Stage, run};
+use crate::stage::{Mounted, Stage, run};
 
 /// Returns the total and the free blocks, as `df` sees them.
 fn blocks(mount: &Mounted) -> (u64, u64) {
@@ -60,7 +59,7 @@ fn mounts_wait_while_the_pool_of_a_thin_disk_is_full() {
     std::thread::scope(|scope| {
         // The room ends in the middle of a write.
         scope.spawn(|| sh("rm pool/rest; dd if=data of=one/file bs=1M conv=fsync"));
-        await_log(&mounts[0], "the node tries again", 1);
+        mounts[0].await_log("the node tries again", 1);
         pool.make_room();
     });
     sh("cmp data other/file; touch one/new other/new");
@@ -116,10 +115,7 @@ fn the_locks_of_removed_files_are_released_on_all_nodes() {
 
 #[test]
 fn a_survivor_frees_a_dead_nodes_open_file_without_locking_all_groups() {
-    let Some(stage) = Stage::with(Plan {
-        size: "64g",
-        ..Plan::default()
-    }) else {
+    let Some(stage) = Stage::of_size("64g") else {
         return;
     };
     let [one, other] = stage.pair(&[]);

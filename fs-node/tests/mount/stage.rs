@@ -3,7 +3,7 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -82,8 +82,13 @@ impl Stage {
 
     /// Works like [`Self::new`], with a volume of 64 MiB.
     pub(crate) fn small() -> Option<Self> {
+        Self::of_size("64m")
+    }
+
+    /// Works like [`Self::new`], with a volume of this size.
+    pub(crate) fn of_size(size: &'static str) -> Option<Self> {
         Self::with(Plan {
-            size: "64m",
+            size,
             ..Plan::default()
         })
     }
@@ -200,8 +205,9 @@ impl Stage {
 
     /// Writes straight to the volume's device, past all nodes.
     pub(crate) fn overwrite(&self, offset: u64, bytes: &[u8]) {
-        let volume = File::options().write(true).open(&self.volume).unwrap();
-        volume.write_all_at(bytes, offset).unwrap();
+        open_to_write(&self.volume)
+            .write_all_at(bytes, offset)
+            .unwrap();
     }
 
     /// Prepares a process that knows the lock servers and ends with the stage.
@@ -240,6 +246,18 @@ impl Stage {
             without_sync(&mut shell);
         }
         run(shell.args(["-ec", script]).current_dir(dir))
+    }
+
+    /// Starts a script in the stage's directory. If the script begins with `exec`, the child is the program itself.
+    pub(crate) fn start(&self, script: &str) -> Child {
+        let shell = self.command("sh").args(["-c", script]).spawn();
+        shell.expect("a shell")
+    }
+
+    /// Writes a file that contains its own name, and makes the file durable.
+    #[track_caller]
+    pub(crate) fn save(&self, mount: &Mounted, name: &str) {
+        self.sh(&mount.dir, &format!("echo {name} >{name}; sync {name} ."));
     }
 
     /// Mounts the volume on `self.path(name)`, as the node of that name.
@@ -381,13 +399,22 @@ impl Stage {
         strace.arg("-o").arg(self.path("trace"));
         let strace = strace.arg(format!("--inject={call}:{how}")).spawn();
         until("every thread is traced", || {
-            let threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap();
-            threads.flatten().all(|thread| {
-                let status = fs::read_to_string(thread.path().join("status"));
-                !status.is_ok_and(|status| status.contains("TracerPid:\t0\n"))
-            })
+            thread_files(pid, "status").all(|it| !it.contains("TracerPid:\t0\n"))
         });
         Killed(strace.expect("strace starts"))
+    }
+
+    /// Returns what [`Self::inject`] has logged so far.
+    pub(crate) fn trace(&self) -> String {
+        fs::read_to_string(self.path("trace")).unwrap_or_default()
+    }
+
+    /// Waits until [`Self::inject`] has logged these words.
+    #[track_caller]
+    pub(crate) fn await_trace(&self, words: &str) {
+        until(&format!("strace logs {words:?}"), || {
+            self.trace().contains(words)
+        });
     }
 
     /// Takes half a lease from a mount. It must be cut off from the servers, or it would get a new one.
@@ -546,6 +573,21 @@ impl Mounted {
         fs::read_to_string(&self.log).expect("a log")
     }
 
+    /// Waits until the daemon has logged these words `count` times.
+    #[track_caller]
+    pub(crate) fn await_log(&self, words: &str, count: usize) {
+        until(words, || self.log().matches(words).count() >= count);
+    }
+
+    pub(crate) fn free_blocks(&self) -> u64 {
+        rustix::fs::statvfs(&self.dir).unwrap().f_bfree
+    }
+
+    pub(crate) fn free_bytes(&self) -> u64 {
+        let numbers = rustix::fs::statvfs(&self.dir).unwrap();
+        numbers.f_bfree * numbers.f_frsize
+    }
+
     pub(crate) fn pid(&self) -> u32 {
         self.daemon.id()
     }
@@ -568,10 +610,7 @@ impl Mounted {
     pub(crate) fn suspend(&self) {
         self.signal(Signal::STOP);
         until("the daemon has stopped", || {
-            let threads = fs::read_dir(format!("/proc/{}/task", self.inner_pid())).unwrap();
-            let mut states = threads
-                .flatten()
-                .flat_map(|it| fs::read_to_string(it.path().join("status")));
+            let mut states = thread_files(self.inner_pid(), "status");
             // A thread in a call on its own mount stays in the state D.
             states.all(|it| !it.contains("State:\tR") && !it.contains("State:\tS"))
         });
@@ -614,10 +653,46 @@ pub(crate) fn appender(path: &Path) -> File {
     file.expect("a file")
 }
 
+/// Opens an existing file for writing only.
+#[track_caller]
+pub(crate) fn open_to_write(path: impl AsRef<Path>) -> File {
+    File::options().write(true).open(path).unwrap()
+}
+
+/// Opens an existing file for reading and writing, with further `flags` such as `O_DIRECT`.
+#[track_caller]
+pub(crate) fn open_to_update(path: impl AsRef<Path>, flags: i32) -> File {
+    let mut options = File::options();
+    options.read(true).write(true).custom_flags(flags);
+    options.open(path).unwrap()
+}
+
+/// Opens a file for reading and writing, and creates it if necessary.
+pub(crate) fn open_or_create(path: impl AsRef<Path>) -> io::Result<File> {
+    let mut options = File::options();
+    options.read(true).write(true).create(true).truncate(false);
+    options.open(path)
+}
+
+/// Reads the file `name` of each thread of a process in /proc. Leaves out the threads that end meanwhile.
+pub(crate) fn thread_files(pid: u32, name: &str) -> impl Iterator<Item = String> {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap().flatten();
+    threads.flat_map(move |it| fs::read_to_string(it.path().join(name)))
+}
+
 /// Returns whether this process runs as root. If not, skips the test and prints `why`.
 pub(crate) fn has_root(why: &str) -> bool {
     let is_root = rustix::process::geteuid().is_root();
     has("root", is_root.then_some(()).ok_or(why))
+}
+
+/// Returns whether the kernel has at least this version. If not, skips the test.
+pub(crate) fn has_linux(major: u32, minor: u32) -> bool {
+    let found = (!is_linux_before(major, minor)).then_some(());
+    has(
+        &format!("linux-{major}.{minor}"),
+        found.ok_or("an older kernel"),
+    )
 }
 
 pub(crate) fn is_linux_before(major: u32, minor: u32) -> bool {

@@ -11,7 +11,7 @@ use std::{fs, thread};
 use glockwork_testing::wait::until;
 
 use crate::pause;
-use crate::stage::{Mounted, Plan, Stage, run};
+use crate::stage::{Mounted, Stage, run};
 
 const FENCED: &[&str] = &["--fenced"];
 
@@ -30,10 +30,6 @@ fn fence_and_replay(stage: &Stage, dead: &Mounted) {
     });
 }
 
-fn free_blocks(mount: &Mounted) -> u64 {
-    rustix::fs::statvfs(&mount.dir).unwrap().f_bfree
-}
-
 #[test]
 fn unmounts_do_not_wait_for_the_totals_that_a_dead_node_has_read() {
     const FLAGS: &[&str] = &["--fenced", "--quota=account"];
@@ -50,16 +46,16 @@ fn unmounts_do_not_wait_for_the_totals_that_a_dead_node_has_read() {
         .fs_node(&["freeze"])
         .arg(&stage.volume)
         .args(["--", "true"]));
-    let before = free_blocks(&dead);
+    let before = dead.free_blocks();
     dead.crash();
     fs::write(one.path("one/file"), vec![1; 100 << 12]).unwrap();
     one.unmount();
     // The next mount finds the counts that were left, and cannot publish them either.
     stage.mount("again", FLAGS).unmount();
-    assert_eq!(free_blocks(&stays), before);
+    assert_eq!(stays.free_blocks(), before);
     fence(&stage, &dead);
     until("the counts are published", || {
-        free_blocks(&stays) == before - 100
+        stays.free_blocks() == before - 100
     });
     stage.finish([stays]);
 }
@@ -291,11 +287,7 @@ fn a_file_that_a_dead_node_has_only_read_stays_readable() {
 
 #[test]
 fn a_removed_file_with_blocks_in_a_dead_nodes_group_stops_no_other_removal() {
-    let plan = Plan {
-        size: "8g",
-        ..Plan::default()
-    };
-    let Some(stage) = Stage::with(plan) else {
+    let Some(stage) = Stage::of_size("8g") else {
         return;
     };
     let [one, other] = stage.pair(FENCED);
@@ -315,7 +307,7 @@ fn a_removed_file_with_blocks_in_a_dead_nodes_group_stops_no_other_removal() {
         &dead.dir,
         "head -c 99999 /dev/zero >>other/data; sync other/data",
     );
-    let before = free_blocks(&one);
+    let before = one.free_blocks();
     dead.crash();
     stage.sh(&one.dir, "rm own/log");
     // These are more removals than can wait for the thread that frees inodes.
@@ -324,7 +316,7 @@ fn a_removed_file_with_blocks_in_a_dead_nodes_group_stops_no_other_removal() {
         fs::write(&path, "scratch").unwrap();
         fs::remove_file(path).unwrap();
     }
-    let is_log_freed = || free_blocks(&one) > before + 1500;
+    let is_log_freed = || one.free_blocks() > before + 1500;
     assert!(
         !is_log_freed(),
         "the log had no blocks in the dead node's group"

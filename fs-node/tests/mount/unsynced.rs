@@ -10,7 +10,7 @@ use glockwork_testing::wait::within;
 
 use crate::costs::Meters;
 use crate::page::{PAGE_BYTES, Page};
-use crate::stage::Stage;
+use crate::stage::{Stage, open_to_write};
 
 /// The node promises to write within 5 s. This leaves room for a busy machine, and ends before any other timer of the
 /// node or the kernel.
@@ -35,7 +35,7 @@ fn survives(flags: &[&str], stores: bool) {
     let at = durable_block(&stage, &path);
     // Both stay open, because a close writes dirty pages back.
     let page = stores.then(|| Page::map(&path));
-    let file = File::options().write(true).open(&path).unwrap();
+    let file = open_to_write(&path);
     let volume = File::open(&stage.volume).unwrap();
     for word in [1_u64, 2] {
         match &page {
@@ -84,7 +84,7 @@ fn a_mount_saves_as_soon_as_the_writing_pauses() {
         durable_block(&stage, &path),
         File::open(&stage.volume).unwrap(),
     );
-    let file = File::options().write(true).open(&path).unwrap();
+    let file = open_to_write(&path);
     let end = Instant::now() + ROUNDS * Duration::from_secs(3);
     let left = || end.saturating_duration_since(Instant::now());
     for round in 0..ROUNDS as u8 {

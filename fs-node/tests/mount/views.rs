@@ -29,9 +29,7 @@ fn every_view_answers_and_names_a_disk_that_hangs() {
     let http = &free_address();
     let one = stage.mount("one", &["--quota", "on", "--http-listen", http]);
     let stop = stage.stop_at(&one, &["before-read", "before-write", "before-beat"]);
-    let mut writer = stage.command("sh");
-    writer.args(["-c", "echo kept >one/file && sync one/file"]);
-    let mut writer = writer.spawn().unwrap();
+    let mut writer = stage.start("echo kept >one/file && sync one/file");
     let disk = format!("the disk {} ", stage.volume.display());
 
     // The node has never read its free space.
@@ -92,7 +90,7 @@ fn a_failed_flush_of_a_file_is_not_repeated() {
     let strace = stage.inject(one.pid(), "fdatasync", "error=ENOLINK:when=1");
     stage.sh(&one.dir, "! (echo lost >file && sync file)");
     drop(strace);
-    until("the node withdraws", || one.log().contains("withdrawn"));
+    one.await_log("withdrawn", 1);
 }
 
 #[test]

@@ -14,7 +14,7 @@ use glockwork_testing::needs::has_program;
 use rustix::fs::{Advice, FallocateFlags, SeekFrom, fadvise, fallocate, seek};
 
 use crate::far::FarDisk;
-use crate::stage::{Plan, Stage, run};
+use crate::stage::{Stage, open_or_create, run};
 
 const MIB: u64 = 1 << 20;
 
@@ -63,13 +63,7 @@ const WORKS: &[Work] = &[
 ];
 
 fn open(dir: &Path, name: &str) -> File {
-    File::options()
-        .read(true)
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .open(dir.join(name))
-        .unwrap()
+    open_or_create(dir.join(name)).unwrap()
 }
 
 fn append(files: &[File], size: u64, each: usize) {
@@ -87,14 +81,7 @@ fn scattered(size: u64) -> impl Iterator<Item = u64> {
 }
 
 fn far_stage() -> Option<(FarDisk, Stage)> {
-    let mut stage = Stage::with(Plan {
-        watchdog_seconds: 900,
-        ..Plan::default()
-    })?;
-    Some((
-        FarDisk::for_stage(&mut stage, "8g", &["-j1", "-J128"]),
-        stage,
-    ))
+    FarDisk::with_stage("8g", &["-j1", "-J128"])
 }
 
 /// Counts the waits of each work in a guest, which runs this program with the work's number.

@@ -14,7 +14,7 @@ use crate::checker::calls::Mapping;
 use crate::page::PAGE_BYTES;
 use crate::python::Python;
 use crate::site::together;
-use crate::stage::{Mounted, Plan, Stage, has_root, run, succeeds};
+use crate::stage::{Mounted, Stage, has_root, open_or_create, run, succeeds};
 
 pub(super) const OWNER: u32 = 7;
 
@@ -49,19 +49,14 @@ pub(super) fn file_under_quota(path: &Path, size: u64) -> File {
 }
 
 fn sparse_file(path: &Path, size: u64) -> File {
-    let mut options = File::options();
-    let file = options.read(true).write(true).create(true).open(path);
-    let file = file.unwrap();
+    let file = open_or_create(path).unwrap();
     file.set_len(size).unwrap();
     file
 }
 
 /// Starts a stage whose volume has ample space.
 fn large_stage() -> Option<Stage> {
-    Stage::with(Plan {
-        size: "640m",
-        ..Plan::default()
-    })
+    Stage::of_size("640m")
 }
 
 fn start_python(stage: &Stage) -> Option<Python> {

@@ -3,12 +3,12 @@
 
 use std::fs::{self, File};
 use std::io::Write;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 
 use crate::caller::Caller;
 use crate::page::PAGE_BYTES;
 use crate::python::Python;
-use crate::stage::{Mounted, Stage, has_root};
+use crate::stage::{Mounted, Stage, has_root, open_to_update};
 
 /// `submit` writes a page of `x` with Linux AIO, and returns the result.
 const PROGRAM: &str = "
@@ -49,9 +49,7 @@ fn extended<T>([one, other]: &[Mounted; 2], open: impl FnOnce() -> T) -> T {
 }
 
 fn open(mount: &Mounted, flags: i32) -> File {
-    let mut options = File::options();
-    let options = options.read(true).write(true).custom_flags(flags);
-    options.open(mount.path("file")).unwrap()
+    open_to_update(mount.path("file"), flags)
 }
 
 /// Returns the first byte of each page.

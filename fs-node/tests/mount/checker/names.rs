@@ -15,8 +15,9 @@ use rustix::fs::{openat, unlinkat};
 use rustix::io::Errno;
 
 use super::order::{self, Call, Entry, Event, NAMES, Names};
-use super::program::{Board, Checked, PROGRAMS, Program, open_or_create, require};
+use super::program::{Board, Checked, PROGRAMS, Program, require};
 use super::ways::Lock;
+use crate::stage::open_or_create;
 
 const DIRECTORIES: [&str; 2] = ["left", "right"];
 const LEAVES: [&str; NAMES / 2] = ["always", "x", "y"];
@@ -109,7 +110,7 @@ pub(super) fn play(program: &Program) -> Checked {
     // Names are cached for long only if few programs change them.
     let changes_names = program.number < program.pick_shared(&[1, 2, 4, PROGRAMS]);
     let failed = |error: io::Error| format!("a program cannot begin: {error}");
-    let lock_file = open_or_create(&program.dir.join("lock")).map_err(failed)?;
+    let lock_file = open_or_create(program.dir.join("lock")).map_err(failed)?;
     let list = |name| Ok(Dir::new(File::open(program.dir.join(name))?)?);
     let listings: io::Result<_> = DIRECTORIES.into_iter().map(list).collect();
     let linked = program.dir.join(format!("linked{}", program.number));

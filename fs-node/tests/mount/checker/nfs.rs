@@ -3,7 +3,7 @@
 //!
 //! The server is an unusual FUSE caller: its kernel threads hold an inode's lock while they ask for its permissions.
 
-use std::fs::{self, File};
+use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::thread::{self, JoinHandle, sleep};
 use std::time::Duration;
 
-use crate::stage::{Mounted, Stage};
+use crate::stage::{Mounted, Stage, open_to_write};
 
 /// The kernel modules for NFS, in loading order. A kernel may lack some, or have them built in.
 pub(super) const MODULES: [&str; 11] = [
@@ -90,8 +90,7 @@ fn take_turn(turn: usize, there: &Path) {
         fs::read_to_string(&exported).unwrap() == text,
         "in turn {turn}"
     );
-    let options = File::options().write(true).clone();
-    let [truncated, changed] = [direct, exported].map(|path| options.open(path).unwrap());
+    let [truncated, changed] = [direct, exported].map(open_to_write);
     thread::scope(|scope| {
         scope
             .spawn(|| (1..10).for_each(|step| truncated.set_len(30_000 / (step % 3 + 1)).unwrap()));

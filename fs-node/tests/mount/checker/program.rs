@@ -5,7 +5,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::fmt::{Debug, Display};
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::calls::Mapping;
 use crate::caller::Caller;
+use crate::stage::open_or_create;
 
 /// Even programs run on the mount `one`, odd programs on `other`.
 pub(super) const PROGRAMS: usize = 6;
@@ -44,7 +45,7 @@ pub(super) struct Board {
 
 impl Board {
     pub(super) fn open(dir: &Path) -> Self {
-        let file = open_or_create(&dir.join("board")).expect("a file");
+        let file = open_or_create(dir.join("board")).expect("a file");
         file.set_len(BOARD_BYTES as u64).expect("room");
         Self {
             dir: dir.to_owned(),
@@ -250,12 +251,6 @@ impl Program {
             text: format!("{:?}: {text}", self.caller),
         }
     }
-}
-
-pub(super) fn open_or_create(path: &Path) -> io::Result<File> {
-    let mut options = File::options();
-    options.read(true).write(true).create(true).truncate(false);
-    options.open(path)
 }
 
 pub(super) fn require(is_so: bool, otherwise: impl FnOnce() -> String) -> Checked {

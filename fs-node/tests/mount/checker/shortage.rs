@@ -12,9 +12,11 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use super::calls::Mapping;
-use super::program::{Board, Checked, PROGRAMS, Program, open_or_create, require};
+use super::program::{Board, Checked, PROGRAMS, Program, require};
 use super::ways::Lock;
+use crate::deep::Aligned;
 use crate::page::PAGE_BYTES;
+use crate::stage::open_or_create;
 
 /// The user whose quota the files count against.
 pub(super) const OWNER: u32 = 7;
@@ -26,9 +28,6 @@ const PAGES: usize = 256;
 /// The counters with the file's size in pages, and with the number of writes that have found no room.
 const SIZE: usize = PAGES;
 const REFUSED: usize = PAGES + 1;
-
-#[repr(align(4096))]
-struct Aligned([u8; PAGE_BYTES]);
 
 pub(super) fn prepare(dir: &Path) -> io::Result<()> {
     let ballast = (WRITERS..PROGRAMS).map(|number| number.to_string());
@@ -49,10 +48,10 @@ pub(super) fn play(program: &Program) -> Checked {
         return program.repeat(usize::MAX, || use_up_room(program, &ballast));
     }
     let files = [open(NAME, libc::O_DIRECT)?, open(NAME, 0)?];
-    let mapped = program.call("open", || open_or_create(&program.dir.join(NAME)))?;
+    let mapped = program.call("open", || open_or_create(program.dir.join(NAME)))?;
     let copy = mapped.try_clone().expect("a descriptor");
     let mapping = Mapping::new(copy, PAGES * PAGE_BYTES, true).expect("a mapping");
-    let turn = open_or_create(&program.board.dir.join("turn")).expect("a file");
+    let turn = open_or_create(program.board.dir.join("turn")).expect("a file");
     program.repeat(usize::MAX, || {
         program.call("lock", || Lock::Flock.set(&turn, libc::F_WRLCK))?;
         match program.one_in(3) {

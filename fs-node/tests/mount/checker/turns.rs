@@ -12,12 +12,12 @@ use std::sync::atomic::Ordering::SeqCst;
 use rustix::fs::{FallocateFlags, fallocate};
 
 use super::calls;
-use super::program::{Board, Checked, Program, open_or_create, require};
+use super::program::{Board, Checked, Program, require};
 use super::versions::{COUNTERS, FILE_BYTES_MAX, Versions, Written};
 use super::ways::{Flush, Get, Lock, Measure, Opened, PIECE_BYTES_MAX, Put};
 use crate::caller::Caller;
 use crate::page::PAGE_BYTES;
-use crate::stage::is_linux_before;
+use crate::stage::{is_linux_before, open_or_create};
 
 const NAME: &str = "file";
 const WRITERS: usize = 4;
@@ -90,7 +90,7 @@ pub(super) fn play(program: &Program, locks: bool, is_seen: bool) -> Checked {
         program,
         versions: Versions::open(&program.board),
         lock: locks.then(|| program.pick_shared(&[Lock::Flock, Lock::Fcntl, Lock::Ofd])),
-        outside: open_or_create(&program.board.dir.join("turn")).expect("a file"),
+        outside: open_or_create(program.board.dir.join("turn")).expect("a file"),
         is_seen,
         // gfs2 stores a small file in its inode's block. With the lowest limit, the file often crosses that size.
         size_max: program.pick_shared(&[2, 8, 8, FILE_BYTES_MAX / PAGE_BYTES]) * PAGE_BYTES,

@@ -14,9 +14,10 @@ use std::ops::{Range, RangeInclusive};
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::Ordering::SeqCst;
 
-use super::program::{Board, Checked, open_or_create, require};
+use super::program::{Board, Checked, require};
 use super::ways::Get;
 use crate::page::PAGE_BYTES;
+use crate::stage::open_or_create;
 
 pub(super) const FILE_BYTES_MAX: usize = 160 << 10;
 /// The number of versions kept. A call that overlaps more changes goes unchecked.
@@ -73,7 +74,7 @@ struct Leeway {
 
 impl<'a> Versions<'a> {
     pub(super) fn open(board: &'a Board) -> Self {
-        let bytes = open_or_create(&board.dir.join("versions")).expect("a file");
+        let bytes = open_or_create(board.dir.join("versions")).expect("a file");
         Self { board, bytes }
     }
 

@@ -12,9 +12,10 @@ use rustix::fs::{FlockOperation, copy_file_range, flock, sendfile};
 use rustix::io::{ReadWriteFlags, pwritev2};
 
 use super::calls::{self, Mapping};
-use super::program::{Checked, Program, open_or_create};
+use super::program::{Checked, Program};
 use crate::caller::Caller;
 use crate::page::PAGE_BYTES;
+use crate::stage::open_or_create;
 
 /// No more than this goes through a pipe at once, so that it never fills.
 pub(super) const PIECE_BYTES_MAX: usize = 20_000;

@@ -13,7 +13,7 @@ use glockwork_volume::{Access, Device};
 use rustix::process::Signal;
 
 use super::{RECORDED, copy};
-use crate::pause::{self, await_log, cut_off};
+use crate::pause::{self, cut_off};
 use crate::rejoin::await_purge;
 use crate::stage::{Mounted, Stage, assert_eio, fails, outcome, run, succeeds, umount};
 
@@ -35,10 +35,6 @@ fn counter(stage: &Stage, image: &str, journal: usize) -> Count {
     Count::decode(&block).unwrap_or_default()
 }
 
-fn save(stage: &Stage, mount: &Mounted, name: &str) {
-    stage.sh(&mount.dir, &format!("echo {name} >{name}; sync {name} ."));
-}
-
 /// Runs `work` while no mount runs.
 fn suspended(mounts: &[&Mounted], work: impl FnOnce()) {
     mounts.iter().for_each(|mount| mount.suspend());
@@ -48,12 +44,12 @@ fn suspended(mounts: &[&Mounted], work: impl FnOnce()) {
 
 /// Makes the image `old`, which lacks the file `lost`. The first mount, which has journal 0, writes that file.
 fn copy_and_write(stage: &Stage, mounts: &[&Mounted]) {
-    save(stage, mounts[0], "kept");
+    stage.save(mounts[0], "kept");
     suspended(mounts, || copy(stage, "old"));
     // The first increase may have begun before the copy was made.
     let before = counter(stage, "old", 0).value;
     until("the writes are counted", || {
-        save(stage, mounts[0], "lost");
+        stage.save(mounts[0], "lost");
         counter(stage, "volume", 0).flushed > before + 1
     });
 }
@@ -63,14 +59,14 @@ fn restore(stage: &Stage, image: &str) {
 }
 
 fn assert_withdraws(mount: &Mounted) {
-    await_log(mount, &format!("withdrawn: the disk {OLD_COPY}"), 1);
+    mount.await_log(&format!("withdrawn: the disk {OLD_COPY}"), 1);
     assert_eio(fs::write(mount.path("late"), "late"), mount.name());
 }
 
 /// Unmounts a mount that has withdrawn, and checks that it has not used the old copy meanwhile.
 fn end(mount: Mounted) {
     umount(&mount.dir);
-    await_log(&mount, &format!("had failed: the disk {OLD_COPY}"), 1);
+    mount.await_log(&format!("had failed: the disk {OLD_COPY}"), 1);
     let log = mount.log();
     assert!(
         !log.contains("replayed a journal") && !log.contains("joined again"),
@@ -121,7 +117,7 @@ fn all_mounts_withdraw_from_an_old_copy_which_can_be_mounted_after_a_repair() {
 
     repair(&stage);
     let [one, other] = stage.pair(&flags);
-    save(&stage, &one, "new");
+    stage.save(&one, "new");
     assert_eq!(
         stage.sh(&other.dir, "cat kept new; ls"),
         "kept\nnew\nkept\nnew\n"
@@ -234,7 +230,7 @@ fn the_unflushed_writes_of_a_crashed_node_may_be_lost() {
     stage.overwrite(offset, &block);
     stage.kill_and_expire(one);
     await_checks();
-    save(&stage, &other, "new");
+    stage.save(&other, "new");
     let one = stage.mount("one", &[]);
     assert_eq!(stage.sh(&one.dir, "cat *"), "kept\nlost\nnew\n");
     stage.finish([one, other]);
@@ -246,7 +242,7 @@ fn mounts_withdraw_if_only_the_generation_goes_back_and_a_claim_accepts_the_disk
     const GENERATION_AT: u64 = 224;
     let Some(stage) = Stage::small() else { return };
     let one = stage.mount("one", &[RECORDED]);
-    save(&stage, &one, "kept");
+    stage.save(&one, "kept");
     let background = stage.stop_at(&one, &["counters-checked"]);
     background.await_arrival();
     // The mount raises the generation after the thaw.
@@ -283,21 +279,21 @@ fn freezes_new_journals_crashes_and_rejoins_look_like_no_loss() {
     let fourth = stage.mount("fourth", &flags);
     for _ in 0..3 {
         for mount in [&one, &other, &third, &fourth] {
-            save(&stage, mount, mount.name());
+            stage.save(mount, mount.name());
         }
         // After each thaw, all mounts raise the generation at once.
         run(&mut stage.fs_node(&["freeze", "volume", "--", "true"]));
     }
     // The replay of this journal must not reset the counter of the journal that its node has added.
     stage.kill_and_expire(other);
-    save(&stage, &fourth, "after-replay");
+    stage.save(&fourth, "after-replay");
     cut_off(&stage, &one);
     await_purge(&stage);
     run(&mut stage.dlm(&["fault", "heal"]));
-    await_log(&one, ": joined again", 1);
+    one.await_log(": joined again", 1);
     for mount in [&one, &third, &fourth] {
         stage.stop_at(mount, &["counters-checked"]).await_arrival();
-        save(&stage, mount, "last");
+        stage.save(mount, "last");
     }
     for log in stage.logs() {
         let log = fs::read_to_string(log).unwrap();

@@ -4,9 +4,8 @@
 
 use std::fs::{self, File};
 use std::os::fd::IntoRawFd;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::panic::Location;
-use std::path::Path;
 use std::{io, thread};
 
 use glockwork_testing::needs::has;
@@ -16,7 +15,7 @@ use crate::caller::Memory;
 use crate::far::FarDisk;
 use crate::page::PAGE_BYTES;
 use crate::site::{Site, together};
-use crate::stage::{Device, Mounted, Stage, assert_eio, run};
+use crate::stage::{Device, Mounted, Stage, assert_eio, open_to_update, run};
 
 const BYTES: usize = 16 * PAGE_BYTES;
 /// Where the transfers begin on the far disk, which does not delay the first blocks.
@@ -34,7 +33,7 @@ impl Table {
         // The host gives up on a guest that prints nothing.
         println!("a new table for {}", Location::caller());
         fs::write(site.path(side, "table"), [b'-'; 2 * BYTES]).unwrap();
-        let file = open(&site.path(side, "table"), 0);
+        let file = open_to_update(site.path(side, "table"), 0);
         let memory = Memory::new(Some(&file), BYTES);
         Self { file, memory }
     }
@@ -44,12 +43,6 @@ impl Table {
         self.file.sync_all().unwrap();
         close(self.file).unwrap();
     }
-}
-
-fn open(path: &Path, flags: i32) -> File {
-    let mut options = File::options();
-    options.read(true).write(true).custom_flags(flags);
-    options.open(path).unwrap()
 }
 
 fn close(file: File) -> io::Result<()> {
@@ -91,19 +84,19 @@ pub(crate) fn check_lost_reads(stage: &Stage, mounts: &[Mounted; 2]) {
     };
     own_reads_cause_no_error(site);
     for path in [&disk, &device.path] {
-        let source = (&far, &open(path, libc::O_DIRECT));
+        let source = (&far, &open_to_update(path, libc::O_DIRECT));
         a_loss_is_reported(site, source, |_| take_table(site));
         let grow = |file: &File| file.set_len(3 * BYTES as u64).unwrap();
         a_loss_is_reported(site, source, grow);
         harmless_transfers_cause_no_error(site, source);
     }
-    a_later_handle_learns_of_a_loss(site, (&far, &open(&disk, libc::O_DIRECT)));
+    a_later_handle_learns_of_a_loss(site, (&far, &open_to_update(&disk, libc::O_DIRECT)));
     assert!(mounts[0].log().contains("lost/table"), "a warning names it");
 }
 
 fn a_loss_is_reported(site: &Site<'_>, source: (&FarDisk, &File), drop_pages: impl FnOnce(&File)) {
     let mut table = Table::new(site, 0);
-    let second = open(&site.path(0, "table"), 0);
+    let second = open_to_update(site.path(0, "table"), 0);
     read_into(&mut table, source, drop_pages);
     assert!(!site.read("table").contains(&b'x'), "the data is lost");
     close(File::open(site.path(0, "table")).unwrap()).unwrap();
@@ -158,9 +151,9 @@ fn own_reads_cause_no_error(site: &Site<'_>) {
         (1, libc::O_DIRECT),
     ] {
         let table = Table::new(site, reader);
-        let source = open(&site.path(reader, "source"), flags);
+        let source = open_to_update(site.path(reader, "source"), flags);
         together::<2, _>(|side, goes_on| {
-            let file = open(&site.path(side, "table"), 0);
+            let file = open_to_update(site.path(side, "table"), 0);
             let (mut memory, mut rounds) = (Memory::new(Some(&file), BYTES), 0);
             while goes_on(rounds >= 20) {
                 rounds += 1;

@@ -15,7 +15,7 @@ use glockwork_testing::wait::until;
 use glockwork_volume::{Access, Device};
 use rustix::fs::{self as sys, FallocateFlags, IFlags};
 
-use crate::stage::{Mounted, Stage, run};
+use crate::stage::{Mounted, Stage, open_to_write, run};
 
 const ALONE: [&str; 2] = ["--alone", "--no-cluster-check"];
 
@@ -149,7 +149,7 @@ fn prepare<F>(stage: &Stage, block_bytes: &str, ways: &[Way<F>]) {
 /// Fills the allocated space past the end of these inodes, whose current blocks must be on the volume.
 fn plant_garbage(stage: &Stage, numbers: &[u64]) {
     let device = Device::find(&stage.volume, Access::Read).unwrap();
-    let volume = File::options().write(true).open(&stage.volume).unwrap();
+    let volume = open_to_write(&stage.volume);
     let fill = |from: u64, to: u64| {
         let lost = vec![b'!'; to.saturating_sub(from) as usize];
         volume.write_all_at(&lost, from).unwrap();
@@ -198,7 +198,7 @@ fn a_lost_append_stays_lost_however_a_mount_extends_the_file() {
         let mount = stage.mount("one", &ALONE);
         for (name, (.., extend), _) in cases(&ON_A_MOUNT) {
             let path = mount.path(name);
-            let file = File::options().write(true).open(&path).unwrap();
+            let file = open_to_write(&path);
             extend(&file, &path);
             file.sync_all().unwrap();
         }
@@ -252,12 +252,9 @@ fn start_extension(stage: &Stage, one: &Mounted, way: &str) -> Child {
         "dd ",
         "dd if=/dev/zero of=one/image count=1 conv=notrunc status=none ",
     );
-    let program = stage
-        .command("sh")
-        .args(["-c", &format!("exec {line}")])
-        .spawn();
+    let program = stage.start(&format!("exec {line}"));
     stop.await_arrival();
-    program.unwrap()
+    program
 }
 
 #[track_caller]

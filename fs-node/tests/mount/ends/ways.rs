@@ -14,6 +14,7 @@ use rustix::io::{ReadWriteFlags, preadv2, pwritev2};
 
 use crate::caller::Caller;
 use crate::checker::calls::{Mapping, checked, splice};
+use crate::deep::{Context, completed};
 
 #[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
 pub(super) enum Way {
@@ -76,16 +77,16 @@ pub(super) struct Tools {
     /// The other end of a copy. `copy_file_range` needs it on the same mount.
     scratch: File,
     ring: Option<IoUring>,
-    aio: usize,
+    aio: Context,
 }
 
 impl Tools {
     pub(super) fn new(dir: &Path) -> Self {
-        let (scratch, ring, mut aio) =
-            (tempfile::tempfile_in(dir).unwrap(), IoUring::new(1).ok(), 0);
-        // SAFETY: the call only stores its context in `aio`.
-        checked(unsafe { libc::syscall(libc::SYS_io_setup, 1, &raw mut aio) } as isize).unwrap();
-        Self { scratch, ring, aio }
+        Self {
+            scratch: tempfile::tempfile_in(dir).unwrap(),
+            ring: IoUring::new(1).ok(),
+            aio: Context::new(),
+        }
     }
 
     /// Reads or writes `bytes` at the offset `at`, which is also the file's position.
@@ -139,7 +140,7 @@ impl Tools {
     }
 
     fn by_aio(&self, writes: bool, file: &File, at: u64, bytes: &mut [u8]) -> io::Result<usize> {
-        let (mut event, forever) = ([0_i64; 4], ptr::null::<libc::timespec>());
+        let (aio, mut event, forever) = (self.aio.0, [0_i64; 4], ptr::null::<libc::timespec>());
         // SAFETY: zeros are a valid request, and its memory lives until the completion, which is awaited here.
         unsafe {
             let mut request: libc::iocb = mem::zeroed();
@@ -147,8 +148,8 @@ impl Tools {
             (request.aio_buf, request.aio_nbytes) = (bytes.as_mut_ptr() as u64, bytes.len() as u64);
             request.aio_offset = at.cast_signed();
             let (list, to) = ([&raw mut request], event.as_mut_ptr());
-            checked(libc::syscall(libc::SYS_io_submit, self.aio, 1_i64, list.as_ptr()) as isize)?;
-            while libc::syscall(libc::SYS_io_getevents, self.aio, 1_i64, 1_i64, to, forever) != 1 {}
+            checked(libc::syscall(libc::SYS_io_submit, aio, 1_i64, list.as_ptr()) as isize)?;
+            while libc::syscall(libc::SYS_io_getevents, aio, 1_i64, 1_i64, to, forever) != 1 {}
         }
         completed(event[2] as i32)
     }
@@ -202,17 +203,6 @@ impl Tools {
             }
         }
     }
-}
-
-impl Drop for Tools {
-    fn drop(&mut self) {
-        // SAFETY: no request is under way.
-        unsafe { libc::syscall(libc::SYS_io_destroy, self.aio) };
-    }
-}
-
-fn completed(result: i32) -> io::Result<usize> {
-    usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result))
 }
 
 /// Stops at the file's end, because local filesystems differ in what they do behind it.

@@ -1,6 +1,6 @@
 //! Tests that a volume is fenced without any option, unless no write can reach it late.
 
-use std::fs::{self, File};
+use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
@@ -13,7 +13,7 @@ use glockwork_testing::wait::until;
 use rustix::process::Signal;
 
 use crate::far::FarDisk;
-use crate::stage::{LOCKSPACE, Plan, Stage, outcome, run};
+use crate::stage::{LOCKSPACE, Plan, Stage, open_to_write, outcome, run};
 
 const LEASE: &[&str] = &["--fence", "lease"];
 const BY_OPERATOR: &str = "manual confirmation";
@@ -72,7 +72,7 @@ fn a_dead_nodes_late_write_cannot_follow_another_nodes_write() {
     writer.args("if=new of=other/file bs=4k conv=notrunc,fsync status=none".split(' '));
     let mut writer = Killed(writer.spawn().unwrap());
     await_status(stage, |line| line.contains("dlm fence confirm"));
-    let storage = File::options().write(true).open(image).unwrap();
+    let storage = open_to_write(image);
     let offset = 4096 * block.unwrap() as u64;
     storage.write_all_at(late.as_bytes(), offset).unwrap();
     storage.sync_data().unwrap();

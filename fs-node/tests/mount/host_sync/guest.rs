@@ -1,10 +1,6 @@
 //! Tests `sync` and `syncfs` in an emulated machine with an old kernel. There, a `sync` that hangs harms no other test.
 
-use std::path::PathBuf;
-
-use glockwork_testing::emulator::Emulator;
-use glockwork_testing::needs::has;
-use glockwork_testing::programs::program;
+use crate::old_kernel::run_script;
 
 /// `stop NAME POINT` holds the threads of a daemon at a stop point. `returns` fails if a command takes longer than the
 /// lease of 15 s. `waits` starts a command, and fails if the command ends within 5 s.
@@ -70,17 +66,5 @@ await '[ -z "$(ls -d /sys/block/loop*/loop 2>/dev/null)" ]'"#;
 
 #[test]
 fn sync_flushes_and_waits_only_for_unflushed_changes_on_an_old_kernel() {
-    let Some(emulator) = Emulator::find() else {
-        return;
-    };
-    let module = |name| PathBuf::from(format!("{}.modules/{name}.ko", emulator.kernel.display()));
-    let [fuse, loops] = ["fuse", "loop"].map(module);
-    if !has("old-modules", loops.metadata()) {
-        return;
-    }
-    let [node, dlm, server] = ["fs-node", "dlm", "dlm-server"].map(program);
-    let script = format!(
-        "insmod {fuse:?}; insmod {loops:?}; ln -sf {node:?} {dlm:?} {server:?} /applets{SCRIPT}"
-    );
-    emulator.run(&[node, dlm, server, fuse, loops], &script, |_, _| ());
+    run_script(&["fuse", "loop"], &[], &[], SCRIPT);
 }

@@ -46,15 +46,9 @@ fn stop_idle(mount: &Mounted) {
     });
 }
 
-fn start(stage: &Stage, script: &str) -> Child {
-    let mut command = stage.command("sh");
-    command.args(["-c", &format!("exec {script}")]);
-    command.spawn().unwrap()
-}
-
 /// Starts the step of `sync` that concerns only this mount.
 fn start_device_write(stage: &Stage, mount: &Mounted) -> Child {
-    start(stage, &format!("sync {}", device_of(mount).display()))
+    stage.start(&format!("exec sync {}", device_of(mount).display()))
 }
 
 #[track_caller]
@@ -117,7 +111,7 @@ fn the_helper_leaves_other_requests_to_the_daemon() {
     let one = stage.mount("one", &[]);
     let root = File::open(&one.dir).unwrap();
     stop_flushed(&one);
-    let mut other_call = start(&stage, "mkdir one/directory");
+    let mut other_call = stage.start("exec mkdir one/directory");
     until("mkdir waits", || waits_for_daemon(&other_call));
     thread::scope(|scope| {
         let sync = scope.spawn(|| syncfs(&root));
@@ -139,7 +133,7 @@ fn sync_waits_for_an_unflushed_store_until_the_daemon_continues() {
     assert!(flush.wait().unwrap().success());
     one.suspend();
     page.word().store(7, SeqCst);
-    let mut sync = start(&stage, "sync");
+    let mut sync = stage.start("exec sync");
     assert_waiting(&mut [&mut sync]);
     one.signal(Signal::CONT);
     sync.wait().unwrap();
@@ -159,7 +153,7 @@ fn a_kill_or_a_forced_unmount_ends_every_wait() {
         mount.suspend();
         start_device_write(&stage, mount)
     });
-    let mut unmount = start(&stage, "umount -cil one");
+    let mut unmount = stage.start("exec umount -cil one");
     assert_waiting(&mut [&mut first, &mut second, &mut unmount]);
     let [one, other] = mounts;
     one.kill();
@@ -178,7 +172,7 @@ fn an_unmount_waits_only_if_a_change_is_unflushed() {
     let held = hold_flushes(&stage, &one);
     fs::write(one.path("file"), "data").unwrap();
     one.suspend();
-    let mut unmount = start(&stage, "umount -cil one");
+    let mut unmount = stage.start("exec umount -cil one");
     until("the mount is detached", || !is_mounted(&one.dir));
     assert_waiting(&mut [&mut unmount]);
     one.signal(Signal::CONT);

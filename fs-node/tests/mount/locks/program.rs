@@ -10,7 +10,6 @@
 //! | `signal` | interrupts the last wait; each wait has its own thread |
 
 use std::collections::HashMap;
-use std::fs::File;
 use std::io::{self, BufRead, BufReader, Lines, Write};
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::thread::JoinHandleExt;
@@ -18,7 +17,7 @@ use std::process::{self, Child, ChildStderr, Stdio};
 use std::thread::{self, JoinHandle};
 use std::{env, mem, ptr};
 
-use crate::stage::{Mounted, Stage};
+use crate::stage::{Mounted, Stage, open_or_create};
 
 const VARIABLE: &str = "GLOCKWORK_LOCKING_PROGRAM";
 
@@ -125,9 +124,7 @@ pub(super) fn serve_if_asked() {
         let [verb, name] = [(); 2].map(|()| words.next().unwrap_or_default());
         match verb {
             "open" => {
-                let mut options = File::options();
-                options.read(true).write(true).create(true).truncate(false);
-                files.insert(name.to_owned(), options.open(&name[..1]).expect("a file"));
+                files.insert(name.to_owned(), open_or_create(&name[..1]).expect("a file"));
             }
             "close" => drop(files.remove(name)),
             "signal" => interrupt(last_wait.as_ref().expect("a wait")),

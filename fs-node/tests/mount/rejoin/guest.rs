@@ -1,10 +1,6 @@
 //! Replaces a mount twice in an emulated machine with an old kernel, which cannot put one mount beneath another.
 
-use std::path::PathBuf;
-
-use glockwork_testing::emulator::Emulator;
-use glockwork_testing::needs::{has, installed};
-use glockwork_testing::programs::program;
+use crate::old_kernel::run_script;
 
 const SCRIPT: &str = r#"
 await() { for _ in $(seq 200); do if eval "$1"; then return; fi; sleep 1; done; cat log; exit 1; }
@@ -36,16 +32,5 @@ refuse grep /tmp/one /proc/mounts"#;
 
 #[test]
 fn a_new_mount_replaces_a_failed_one_on_an_old_kernel() {
-    let Some(emulator) = Emulator::find() else {
-        return;
-    };
-    let fuse = PathBuf::from(format!("{}.modules/fuse.ko", emulator.kernel.display()));
-    let flock = installed("flock").expect("util-linux");
-    if !has("old-modules", fuse.metadata()) {
-        return;
-    }
-    let [node, dlm, server] = ["fs-node", "dlm", "dlm-server"].map(program);
-    let script =
-        format!("insmod {fuse:?}; ln -sf {node:?} {dlm:?} {server:?} {flock:?} /applets{SCRIPT}");
-    emulator.run(&[node, dlm, server, flock, fuse], &script, |_, _| ());
+    run_script(&["fuse"], &["flock"], &[], SCRIPT);
 }

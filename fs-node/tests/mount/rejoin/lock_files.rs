@@ -2,7 +2,7 @@
 //! creates its messages in the same ways as other programs create lock files.
 
 use super::lose;
-use crate::pause::{await_log, stage};
+use crate::pause::stage;
 use crate::python::Python;
 use crate::stage::{Mounted, Stage};
 
@@ -38,7 +38,7 @@ fn a_process_goes_on_after_a_rejoin_although_its_exclusive_name_is_gone() {
     let mut processes =
         Vec::from_iter(ways.map(|(nth, way)| holder(&stage, &one, &format!("name{nth}"), way)));
     lose(&stage, &one, || _ = stage.sh(&other.dir, "rm -r name?"));
-    await_log(&one, ": joined again", 1);
+    one.await_log(": joined again", 1);
     for (process, way) in processes.iter_mut().zip(WAYS) {
         assert_eq!(write(process), "4", "{way}");
     }

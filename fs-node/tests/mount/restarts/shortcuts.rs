@@ -6,7 +6,6 @@ use std::fs;
 
 use glockwork_testing::child::Killed;
 use glockwork_testing::needs::has_strace;
-use glockwork_testing::wait::until;
 
 use super::{FENCED, Remote};
 use crate::stage::{Device, Mounted, Stage, run, succeeds};
@@ -26,12 +25,6 @@ fn assert_zeros(mount: &Mounted, name: &str) {
         !bytes.is_empty() && bytes == vec![0; bytes.len()],
         "{name} has old data"
     );
-}
-
-fn await_injection(stage: &Stage) {
-    until("the fault is injected", || {
-        fs::read_to_string(stage.path("trace")).is_ok_and(|it| it.contains("INJECTED"))
-    });
 }
 
 #[test]
@@ -55,7 +48,7 @@ fn a_refused_command_ends_no_mount_and_needs_no_fence() {
             &one.dir,
             "fallocate -l 4M image; fstrim . 2>&1 || :; sync image",
         );
-        await_injection(stage);
+        stage.await_trace("INJECTED");
         drop(strace);
         assert_zeros(&one, "image");
         // The host can attest for a killed node only if the node has no unconfirmed write.
@@ -83,9 +76,7 @@ fn a_zeroing_command_that_may_still_arrive_ends_the_mount() {
             "4M",
             "one/image"
         ])));
-        until("the node says why", || {
-            one.log().contains("may still arrive")
-        });
+        one.await_log("may still arrive", 1);
     }
 }
 
@@ -103,7 +94,7 @@ fn a_command_that_zeroes_only_small_ranges_is_not_used() {
         stage.sh(&one.dir, FILL_AND_FREE);
         let strace = stage.inject(one.pid(), "fallocate", how);
         stage.sh(&one.dir, "fallocate -l 8M image");
-        await_injection(&stage);
+        stage.await_trace("INJECTED");
         drop(strace);
         assert_zeros(&one, "image");
         stage.finish([one]);
@@ -125,7 +116,7 @@ fn another_nodes_discard_does_not_make_a_zeroing_trial_pass() {
             .spawn()
             .unwrap(),
     );
-    await_injection(&stage);
+    stage.await_trace("INJECTED");
     stage.sh(&other.dir, "fstrim -o 60m -l 1m .");
     assert!(program.0.wait().unwrap().success());
     drop(strace);

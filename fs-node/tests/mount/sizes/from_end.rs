@@ -1,10 +1,10 @@
 //! Tests `fcntl` locks relative to `SEEK_END`, which the kernel turns into offsets before it tells the daemon.
 
-use std::fs::{self, File};
+use std::fs;
 
 use crate::python::Python;
 use crate::site::{Site, on_two_mounts};
-use crate::stage::Stage;
+use crate::stage::{Stage, open_to_write};
 
 const DEFINITIONS: &str = "
 def lock(fd, kind, whence, start, length, command=fcntl.F_OFD_SETLK):
@@ -26,8 +26,7 @@ fn open(site: &Site<'_>, python: &mut Python, access: &str) {
 }
 
 fn resize(site: &Site<'_>, size: u64) {
-    let file = File::options().write(true).open(site.path(0, "file"));
-    file.unwrap().set_len(size).unwrap();
+    open_to_write(site.path(0, "file")).set_len(size).unwrap();
 }
 
 #[test]

@@ -14,7 +14,7 @@ use rustix::fs::{Mode, OFlags};
 
 use super::{await_free_blocks, blocks, glocks};
 use crate::checker::calls::Mapping;
-use crate::stage::{LOCKSPACE, Stage, run};
+use crate::stage::{LOCKSPACE, Stage, open_to_update, run};
 
 #[test]
 fn a_stale_dentry_keeps_no_removed_inode() {
@@ -69,11 +69,8 @@ fn an_open_or_mapped_file_outlasts_its_stale_dentry_and_its_last_name() {
     for name in names {
         fs::write(one.path(name), vec![7; 1 << 20]).unwrap();
     }
-    let open = |name| File::options().read(true).write(true).open(one.path(name));
-    let (file, mapping) = (
-        open("open").unwrap(),
-        Mapping::new(open("mapped").unwrap(), 1 << 20, true).unwrap(),
-    );
+    let file = open_to_update(one.path("open"), 0);
+    let mapping = Mapping::new(open_to_update(one.path("mapped"), 0), 1 << 20, true).unwrap();
     let used = empty - blocks(&one).1;
     for name in names {
         fs::rename(other.path(name), other.path("moved")).unwrap();
