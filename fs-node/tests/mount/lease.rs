@@ -97,6 +97,8 @@ impl Scene {
     /// nothing since the replay, and returns its exit status as a shell shows it.
     fn finish(self, mut reader: Child, hindrance: impl Sized) -> i32 {
         assert!(reader.wait().unwrap().success());
+        // The reader may have got its glocks before the fault. This file's glock is free only after the replay.
+        fs::metadata(self.other.path(format!("in/{}", FILES - 1))).unwrap();
         let written = self.written();
         fill(&self.other, "new");
         run(self.stage.fs_node(&["umount"]).arg(&self.other.dir));
