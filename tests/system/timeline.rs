@@ -138,7 +138,11 @@ async fn a_split_is_shown_on_both_sides_and_dated_by_the_servers() {
             let text =
                 "at = [{ time = '1s', do = 'split', groups = [['server1', 'node1']], for = '9s' }]";
             let arguments = ["--seconds=16", "--scenario", &scenario(servers, text)];
-            let restart = async {
+            // The node's links are the last to be cut, and the last to be healed.
+            let is_split = async || dlm(servers, "fault list").await.contains("node1");
+            let isolation = async {
+                // A status that began earlier could last until the split is over.
+                until("the split has begun", is_split).await;
                 let isolated = async || {
                     let status = servers.dlm(&servers.endpoint(1), &["status"]).await;
                     status.is_some_and(|it| {
@@ -146,14 +150,15 @@ async fn a_split_is_shown_on_both_sides_and_dated_by_the_servers() {
                     })
                 };
                 until("server 1 says that it is isolated", isolated).await;
-                until("the split is over", async || {
-                    !dlm(servers, "fault list").await.contains("cut")
-                })
-                .await;
+            };
+            let restart = async {
+                until("the split has begun", is_split).await;
+                until("the split is over", async || !is_split().await).await;
                 nodes.process(1).kill().await;
                 nodes.start_again(1);
             };
-            let (kept, ()) = tokio::join!(saved(servers, "runs", &arguments), restart);
+            let (kept, (), ()) =
+                tokio::join!(saved(servers, "runs", &arguments), isolation, restart);
 
             let run = json(&kept, "run.json");
             assert_eq!(run["checked"]["count"], 0);
