@@ -158,13 +158,6 @@ impl LockHistory {
         self.waits.clear();
     }
 
-    /// Forgets the waits of a session.
-    pub fn ended(&mut self, session: SessionId) {
-        if !self.waits.is_empty() {
-            self.waits.retain(|(of, _), _| *of != session);
-        }
-    }
-
     #[must_use]
     pub const fn names(&self) -> &NamesKnown {
         &self.names

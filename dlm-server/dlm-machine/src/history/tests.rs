@@ -141,7 +141,7 @@ fn a_resources_history_includes_the_last_recovery_of_its_slot() {
 }
 
 #[test]
-fn a_wait_is_forgotten_when_its_slot_leaves_or_its_session_ends() {
+fn a_wait_is_forgotten_when_its_slot_leaves() {
     let slots: Vec<SlotId> = SlotId::all().take(2).collect();
     let wait = |slot| Wait {
         slot,
@@ -151,12 +151,9 @@ fn a_wait_is_forgotten_when_its_slot_leaves_or_its_session_ends() {
     let of = |session| (SessionId(session), LockId(1));
     let mut history = LockHistory::default();
     history.waits(of(1), wait(slots[0]));
-    history.waits(of(2), wait(slots[1]));
     history.waits(of(3), wait(slots[1]));
     history.left(slots[0]);
-    history.ended(SessionId(2));
     assert_eq!(history.waited(of(1)), None);
-    assert_eq!(history.waited(of(2)), None);
     assert_eq!(history.waited(of(3)), Some(wait(slots[1])));
     assert_eq!(history.waited(of(3)), None);
 }

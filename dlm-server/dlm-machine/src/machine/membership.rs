@@ -331,17 +331,7 @@ impl ServerMachine {
         let is_member = member.is_some_and(|member| member.identity == ours.server_identity);
         let was = self.member.replace(is_member);
         if !is_member && was != Some(false) {
-            out.push(Output::Log(Notice::Removed { said_by: None }));
-        }
-    }
-
-    /// Logs another server's report that this server is not a member. No further action is taken, because the reporting
-    /// server may be lagging behind the log.
-    pub(super) fn not_a_member(&mut self, said_by: ServerId, out: &mut Vec<Output>) {
-        if self.member == Some(true) {
-            self.member = Some(false);
-            let said_by = Some(said_by);
-            out.push(Output::Log(Notice::Removed { said_by }));
+            out.push(Output::Log(Notice::Removed));
         }
     }
 }

@@ -50,8 +50,6 @@ pub enum Input {
         session: SessionId,
         outcome: FenceOutcome,
     },
-    /// Another server of the same cluster reports that no member has this server's number and storage identity.
-    NotAMember { said_by: ServerId },
     /// The deadlock search chose a victim, whose lock is in this slot in this epoch. The server replies immediately
     /// with [`Output::Ordered`].
     EndWait {
@@ -194,11 +192,7 @@ pub enum Notice {
         epoch: Epoch,
     },
     /// This server is no longer a member. It serves nothing and can be shut down.
-    Removed {
-        /// The server that reported the removal, which may be lagging behind the log. `None` if this server learned of
-        /// the removal from its own log.
-        said_by: Option<ServerId>,
-    },
+    Removed,
     /// A message from another server was rejected.
     MessageRefused {
         from: ServerId,
@@ -229,7 +223,7 @@ impl Notice {
             | Self::FenceFailed { .. }
             | Self::Evicts { .. }
             | Self::ImageBroken { .. }
-            | Self::Removed { .. }
+            | Self::Removed
             | Self::MessageRefused { .. } => true,
         }
     }

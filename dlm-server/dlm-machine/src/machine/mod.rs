@@ -343,7 +343,6 @@ impl ServerMachine {
             Input::StreamClosed { stream } => self.streams.closed(stream),
             Input::Persisted { number } => self.events.push_back(Event::Persisted { number }),
             Input::FenceEnded { session, outcome } => self.fence_ended(session, outcome, out),
-            Input::NotAMember { said_by } => self.not_a_member(said_by, out),
             Input::EndWait {
                 order,
                 slot,

@@ -51,16 +51,8 @@ impl fmt::Display for Notice {
                  locks",
                 epoch.0
             ),
-            Self::Removed { said_by: None } => f.write_str(
+            Self::Removed => f.write_str(
                 "this server was removed from its cluster: it serves no locks, and can be stopped permanently",
-            ),
-            Self::Removed {
-                said_by: Some(by),
-            } => write!(
-                f,
-                "server {} reports that this server was removed from its cluster; if `dlm server list` confirms \
-                 that, this server can be stopped permanently",
-                by.0
             ),
             Self::MessageRefused { from, why } => {
                 write!(f, "dropped a message from server {}: {why}", from.0)

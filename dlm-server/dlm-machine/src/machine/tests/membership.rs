@@ -81,7 +81,7 @@ impl World {
     }
 
     fn has_logged_removal(&self, server: usize) -> bool {
-        let logged = (server, Notice::Removed { said_by: None });
+        let logged = (server, Notice::Removed);
         self.notices.contains(&logged)
     }
 
@@ -174,48 +174,14 @@ fn a_server_reads_in_the_log_that_it_is_removed() {
         });
         world.run(1_000_000);
         assert!(!world.machine(victim).holds_lease(world.now));
-        // After a restart the server still knows that it was removed, unless it lost the commit index, which is written
-        // lazily. In that case another server reports the removal.
-        world.notices.clear();
         world.kill(victim);
         world.start(victim);
-        let said_by = number(world.leader().expect("a leader"));
-        world.input(victim, Input::NotAMember { said_by });
-        let logged = |(server, notice): &&(usize, Notice)| {
-            *server == victim && matches!(notice, Notice::Removed { .. })
-        };
-        assert_eq!(world.notices.iter().filter(logged).count(), 1);
         // It can be added again with its existing storage.
         world.ask(add_server(victim));
         world.until_membership(victim, VOTES);
         world.settle();
         assert!(world.masters(victim, PhaseName::Serving) >= 85);
     });
-}
-
-/// Only a server that considers itself a member logs this, and only once.
-#[test]
-fn a_removal_reported_by_another_server_is_logged_once() {
-    let mut world = World::new(1, &[0, 1, 2]);
-    world.settle();
-    let said_by = ServerId(2);
-    let notice = Notice::Removed {
-        said_by: Some(said_by),
-    };
-    let logged = |world: &World| {
-        world
-            .notices
-            .iter()
-            .filter(|(_, one)| *one == notice)
-            .count()
-    };
-    for _ in 0..2 {
-        world.input(0, Input::NotAMember { said_by });
-        assert_eq!(logged(&world), 1);
-    }
-    let fourth = world.join();
-    world.input(fourth, Input::NotAMember { said_by });
-    assert_eq!(logged(&world), 1);
 }
 
 /// A step of a membership change: its description, and a check whether the given server has reached it.
