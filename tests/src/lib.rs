@@ -7,7 +7,6 @@ pub mod fuzz;
 pub mod oracle;
 pub mod process;
 pub mod reference;
-pub mod spool;
 pub mod volume;
 
 pub use glockwork_sim::{self as sim, checkers};

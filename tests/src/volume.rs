@@ -12,7 +12,6 @@ use fs_core::gfs2::{Block, Blocks, Error, Image, System, Transaction, file as da
 use glock_core::GlockName;
 pub use glockwork_testing::gfs2_utils::check;
 use glockwork_testing::gfs2_utils::mkfs;
-use glockwork_volume::quotacheck::Quotacheck;
 
 /// How many nodes can mount the volume at once.
 const JOURNALS: u32 = 6;
@@ -69,22 +68,6 @@ pub fn make(path: &Path, files: u64, bytes: u64) {
 pub fn make_empty(path: &Path, mib: u64, journals: u32) {
     let options = format!("-p lock_dlm -t test:test -J 8 -j {journals}");
     mkfs(path, mib, &options);
-}
-
-/// Counts the usage of each user and group on an unmounted volume, and compares it with the quota records.
-///
-/// # Panics
-/// If a record differs.
-pub fn check_quotas(path: &Path) {
-    let check = Quotacheck {
-        image: path.into(),
-        dry_run: true,
-        json: false,
-    };
-    let mut said = Vec::new();
-    check.run(&mut said).expect("a count");
-    let said = String::from_utf8_lossy(&said);
-    assert!(said.starts_with("0 of "), "{said}");
 }
 
 fn fill(tx: &mut Transaction<'_>, number: u64, bytes: u64) -> Result<(), Error> {

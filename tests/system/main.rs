@@ -22,7 +22,6 @@ mod real_machines;
 mod rings;
 mod slow_link;
 mod smoke;
-mod survive;
 mod survivors;
 mod timeline;
 mod traces;

@@ -14,10 +14,13 @@ mod faults;
 mod fsx;
 mod growth;
 mod guest;
+mod library;
+mod library_node;
 mod nodes;
 mod postgresql;
 mod power;
 mod rejoins;
+mod slot;
 
 use std::path::Path;
 use std::sync::atomic::Ordering::SeqCst;

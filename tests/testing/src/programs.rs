@@ -14,12 +14,7 @@ const PRODUCT: [&str; 5] = [
     "--bin=glockwork-demo",
 ];
 /// Cargo's arguments for the programs that only system tests start.
-const TOOLS: [&str; 4] = [
-    "--bin=compare-locks",
-    "--bin=election",
-    "--bin=failover",
-    "--bin=spool",
-];
+const TOOLS: [&str; 3] = ["--bin=compare-locks", "--bin=election", "--bin=failover"];
 
 /// Returns the path of one of our programs. The first call has cargo bring it up to date, unless the variable
 /// `GLOCKWORK_PROGRAMS` names a directory to take it from.

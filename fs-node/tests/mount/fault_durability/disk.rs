@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use super::expected::SECTOR_BYTES;
+use super::slot::SECTOR_BYTES;
 use crate::stage::Stage;
 
 pub(super) struct Disk {

@@ -1,20 +1,13 @@
 //! The expected state of the files in the durability tests. `ExpectedState` changes files through a mount, and records
 //! outside the volume which changes were acknowledged as durable. Later it compares the files with that record, and
 //! reports each mismatch as a *finding*.
-//!
-//! Each sector of a file is filled with a *stamp*, a number that no other sector has ever had. So a wrong sector shows
-//! which write it came from. A hole has the stamp 0.
-//!
-//! A *slot* is a pair of file names, with the expected contents under each name. A file is renamed only to the other
-//! name of its slot, so each slot can be checked independently. A parameter `name` is 0 or 1, and selects one of the
-//! two names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
@@ -25,17 +18,11 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock, fstatfs, syncfs};
 
+use super::slot::{
+    BLOCK_SECTORS, DIRECTORIES, GARBAGE, SECTOR_BYTES, SLOTS, Slot, bytes, stamps_of,
+};
 use crate::deep::{Aligned, Way, at_once};
 
-pub(super) const SECTOR_BYTES: usize = 512;
-/// The sectors of the largest block.
-const BLOCK_SECTORS: usize = 8;
-/// The stamp of a sector that is cut short or has several stamps.
-const GARBAGE: u64 = u64::MAX;
-
-const DIRECTORIES: usize = 3;
-/// Enough for the directories to outgrow their inodes.
-const SLOTS: usize = 240;
 // The lengths of the `ExpectedState`'s fields `batch`, `ends`, `logs` and `databases`.
 const BATCH: usize = 16;
 const ENDS: usize = 10;
@@ -44,17 +31,6 @@ const DATABASES: usize = 3;
 const DATABASE_BLOCKS: usize = 8;
 /// Enough for the device to zero a preallocated file.
 const IMAGE_BLOCKS: usize = 48;
-
-/// The stamps of the files under a slot's two names.
-type State = [Option<Vec<u64>>; 2];
-
-/// Two file names and their expected contents. Any node may change them, but only one writer at a time.
-struct Slot {
-    names: [PathBuf; 2],
-    acknowledged: State,
-    /// The intended state of a call that failed. The call may have taken effect, and a write may have done so in part.
-    attempted: Option<State>,
-}
 
 /// The stamps of each acknowledged record of a file to which all nodes append at once.
 type Log = Mutex<Vec<Range<u64>>>;
@@ -121,18 +97,9 @@ fn sync_mount(file: &File, call: impl FnOnce() -> io::Result<()>) -> io::Result<
     Ok(Covers::Mount)
 }
 
-fn bytes(stamps: Range<u64>) -> Vec<u8> {
-    let sector = |stamp: u64| stamp.to_le_bytes().repeat(SECTOR_BYTES / 8);
-    stamps.map(sector).collect::<Vec<_>>().concat()
-}
-
 fn read(path: &Path) -> io::Result<Option<Vec<u64>>> {
-    let stamp = |sector: &[u8]| match sector.first_chunk() {
-        Some(first) if sector == first.repeat(SECTOR_BYTES / 8) => u64::from_le_bytes(*first),
-        _ => GARBAGE,
-    };
     match fs::read(path) {
-        Ok(bytes) => Ok(Some(bytes.chunks(SECTOR_BYTES).map(stamp).collect())),
+        Ok(bytes) => Ok(Some(stamps_of(&bytes))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
@@ -151,47 +118,6 @@ fn sync_parent(path: &Path) -> io::Result<()> {
 }
 
 impl Slot {
-    fn new(names: [String; 2]) -> Mutex<Self> {
-        Mutex::new(Self {
-            names: names.map(PathBuf::from),
-            acknowledged: [None, None],
-            attempted: None,
-        })
-    }
-
-    /// Returns whether the volume may have this state: the acknowledged one, or after a failed call also the attempted
-    /// one, or a mix of the two in one file.
-    fn allows(&self, found: &State) -> bool {
-        let (before, Some(after)) = (&self.acknowledged, &self.attempted) else {
-            return *found == self.acknowledged;
-        };
-        // A write changes one name only, and sector by sector.
-        let is_torn = |name: usize| {
-            let (Some(file), Some(new)) = (&found[name], &after[name]) else {
-                return false;
-            };
-            let old = before[name].as_deref().unwrap_or_default();
-            // A truncation zeroes the rest of its last block before its commit.
-            let cut = new.len()..new.len().next_multiple_of(BLOCK_SECTORS).min(old.len());
-            let is_known = |(at, stamp)| {
-                [old.get(at), new.get(at)].contains(&Some(stamp))
-                    || *stamp == 0 && cut.contains(&at)
-            };
-            [&found[1 - name], &after[1 - name]] == [&before[1 - name]; 2]
-                && file.len() >= old.len()
-                && file.iter().enumerate().all(is_known)
-        };
-        found == before || found == after || is_torn(0) || is_torn(1)
-    }
-
-    /// Runs a change that aims at `state`, and records how it ended.
-    fn change(&mut self, state: State, calls: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        self.attempted = Some(state.clone());
-        calls()?;
-        (self.acknowledged, self.attempted) = (state, None);
-        Ok(())
-    }
-
     /// Writes from sector `at` on. Creates the file if necessary.
     fn write(
         &mut self,
@@ -201,15 +127,8 @@ impl Slot {
         stamps: Range<u64>,
         (flags, sync): Method,
     ) -> io::Result<()> {
-        let (path, mut state) = (root.join(&self.names[name]), self.acknowledged.clone());
-        let is_new = state[name].is_none();
-        let file = state[name].get_or_insert_default();
-        file.resize(file.len().max(at), 0);
-        file.splice(
-            at..file.len().min(at + stamps.clone().count()),
-            stamps.clone(),
-        );
-        self.change(state, || {
+        let (path, is_new) = (root.join(&self.names[name]), self.sectors(name).is_none());
+        self.change(self.written(name, at, stamps.clone()), || {
             let mut options = File::options();
             options.write(true).create_new(is_new).custom_flags(flags);
             let file = options.open(&path)?;
@@ -229,9 +148,10 @@ impl Slot {
         at: usize,
         stamps: Range<u64>,
     ) -> io::Result<()> {
-        let (path, mut state) = (root.join(&self.names[name]), self.acknowledged.clone());
-        let file = state[name].as_mut().expect("a file");
-        file.splice(at..at + stamps.clone().count(), stamps.clone());
+        let (path, state) = (
+            root.join(&self.names[name]),
+            self.written(name, at, stamps.clone()),
+        );
         let bytes = bytes(stamps);
         let pages = bytes.as_chunks().0.iter().copied().map(Aligned).collect();
         self.change(state, || {
@@ -254,34 +174,26 @@ impl Slot {
         (flags, sync): Method,
         call: impl FnOnce(&File, u64) -> io::Result<()>,
     ) -> io::Result<()> {
-        let (path, mut state) = (root.join(&self.names[name]), self.acknowledged.clone());
-        state[name].get_or_insert_default().resize(sectors, 0);
-        self.change(state, || {
+        let path = root.join(&self.names[name]);
+        self.change(self.resized(name, sectors), || {
             let file = File::options().write(true).custom_flags(flags).open(path)?;
             call(&file, (sectors * SECTOR_BYTES) as u64)?;
             sync(&file).map(drop)
         })
     }
 
-    fn sectors(&self, name: usize) -> Option<usize> {
-        self.acknowledged[name].as_ref().map(Vec::len)
-    }
-
     /// Renames a file to the slot's other name, which may replace a file.
     fn rename(&mut self, root: &Path, name: usize) -> io::Result<()> {
         let [from, to] = [name, 1 - name].map(|name| root.join(&self.names[name]));
-        let mut state = self.acknowledged.clone();
-        state[1 - name] = state[name].take();
-        self.change(state, || {
+        self.change(self.renamed(name), || {
             fs::rename(&from, &to)?;
             sync_parent(&from).and_then(|()| sync_parent(&to))
         })
     }
 
     fn remove(&mut self, root: &Path, name: usize) -> io::Result<()> {
-        let (path, mut state) = (root.join(&self.names[name]), self.acknowledged.clone());
-        state[name] = None;
-        self.change(state, || {
+        let path = root.join(&self.names[name]);
+        self.change(self.removed(name), || {
             fs::remove_file(&path).and_then(|()| sync_parent(&path))
         })
     }
@@ -289,15 +201,11 @@ impl Slot {
 
 impl ExpectedState {
     pub(super) fn new() -> Self {
-        let names = |slot: usize| {
-            let directory = |name: usize| (slot + name * (slot / DIRECTORIES)) % DIRECTORIES;
-            [0, 1].map(|name| format!("shared{}/slot{slot}.{name}", directory(name)))
-        };
         let batch = |slot: usize| [0, 1].map(|name| format!("batch/slot{slot}.{name}"));
         let end = |slot: usize| [0, 1].map(|name| format!("batch/end{slot}.{name}"));
         let database = |slot: usize| [0, 1].map(|name| format!("batch/database{slot}.{name}"));
         Self {
-            slots: (0..SLOTS).map(names).map(Slot::new).collect(),
+            slots: Slot::shared(),
             batch: (0..BATCH).map(batch).map(Slot::new).collect(),
             ends: (0..ENDS).map(end).map(Slot::new).collect(),
             databases: (0..DATABASES).map(database).map(Slot::new).collect(),
@@ -370,13 +278,9 @@ impl ExpectedState {
             }
             sync_parent(path)?;
         }
-        if !slot.allows(&found) {
-            self.report(format!(
-                "{paths:?} have the stamps {found:?}; acknowledged: {:?}; attempted: {:?}",
-                slot.acknowledged, slot.attempted
-            ));
+        if let Err(finding) = slot.accept(found) {
+            self.report(finding);
         }
-        (slot.acknowledged, slot.attempted) = (found, None);
         Ok(())
     }
 
@@ -550,12 +454,8 @@ impl ExpectedState {
         let slot = &mut self.databases[number].lock().unwrap();
         self.check(root, slot)?;
         let at = random.random_range(0..DATABASE_BLOCKS) * BLOCK_SECTORS;
-        let (mut state, stamps) = (
-            slot.acknowledged.clone(),
-            self.new_stamps(BLOCK_SECTORS as u64),
-        );
-        let sectors = state[0].as_mut().expect("a file");
-        sectors.splice(at..at + BLOCK_SECTORS, stamps.clone());
+        let stamps = self.new_stamps(BLOCK_SECTORS as u64);
+        let state = slot.written(0, at, stamps.clone());
         slot.change(state, || {
             file.write_all_at(&bytes(stamps), (at * SECTOR_BYTES) as u64)?;
             sleep(before_sync);
