@@ -18,9 +18,9 @@ use glockwork_proto::wire::founding_client::FoundingClient;
 use glockwork_proto::wire::inspect_client::InspectClient;
 use glockwork_proto::wire::lock_client::LockClient;
 use glockwork_proto::{convert, render, wire};
+use glockwork_testing::certificates::{self, issue, named};
 use glockwork_testing::output::assert_contains;
 use glockwork_testing::{server_settings, wait};
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
@@ -35,14 +35,12 @@ use crate::raw::{
 /// A certificate authority, and the files that it issued.
 struct Authority {
     directory: TempDir,
-    issuer: CertifiedIssuer<'static, KeyPair>,
+    issuer: certificates::Authority,
 }
 
 impl Authority {
     fn new() -> Self {
-        let mut params = CertificateParams::default();
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+        let issuer = certificates::authority();
         let directory = TempDir::new().unwrap();
         fs::write(directory.path().join("ca.pem"), issuer.pem()).unwrap();
         Self { directory, issuer }
@@ -50,16 +48,11 @@ impl Authority {
 
     /// Issues a certificate with the common name `name`, valid for `hosts`.
     fn issue(&self, name: &str, hosts: &[&str]) -> Tls {
-        let hosts: Vec<String> = hosts.iter().map(|&host| host.to_owned()).collect();
-        let mut params = CertificateParams::new(hosts).unwrap();
-        params.distinguished_name.push(DnType::CommonName, name);
-        let key = KeyPair::generate().unwrap();
-        let certificate = params.signed_by(&key, &self.issuer).unwrap();
-        let [cert, own, ca] = [&format!("{name}.pem"), &format!("{name}.key"), "ca.pem"]
+        let (certificate, secret) = issue(&self.issuer, &named(name, hosts));
+        let [cert, key, ca] = [&format!("{name}.pem"), &format!("{name}.key"), "ca.pem"]
             .map(|file| self.directory.path().join(file));
-        fs::write(&cert, certificate.pem()).unwrap();
-        fs::write(&own, key.serialize_pem()).unwrap();
-        let key = own;
+        fs::write(&cert, certificate).unwrap();
+        fs::write(&key, secret).unwrap();
         Tls::read(&TlsFiles { cert, key, ca }).unwrap()
     }
 

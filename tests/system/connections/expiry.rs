@@ -3,10 +3,10 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use glockwork_testing::certificates::{authority_with, named};
 use glockwork_testing::needs::has_installed;
 use glockwork_testing::net::get;
 use glockwork_testing::output::assert_contains;
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tests::cluster::has_userfaultfd;
 
 use super::site::{SERVER, Site, authority, cert_flags, tls, word_after};
@@ -93,11 +93,9 @@ async fn a_server_a_node_and_a_client_warn_until_their_certificates_are_renewed(
 #[tokio::test]
 async fn expiry_warning_ignores_unrelated_authorities() {
     let [own, other] = [("own", 5), ("other", 3)].map(|(name, days)| {
-        let mut params = CertificateParams::default();
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.distinguished_name.push(DnType::CommonName, name);
+        let mut params = named(name, &[]);
         params.not_after = in_days(days).into();
-        CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+        authority_with(params)
     });
     let site = Site::new();
     site.issue(&own, &["client"]);

@@ -9,9 +9,10 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 
 use dlm_locks::Tls;
+pub(crate) use glockwork_testing::certificates::authority;
+use glockwork_testing::certificates::{Authority, issue, named};
 use glockwork_testing::programs::program;
 use glockwork_testing::servers::Leases;
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tempfile::TempDir;
 use tests::process::{PATIENCE, Process};
 use tokio::process::Command;
@@ -20,14 +21,6 @@ use tokio::time::{sleep, timeout};
 pub(crate) const SERVER: &str = "dlm-server --listen 127.0.0.1:0";
 pub(crate) const AGENT: &str = "dlm fence agent --listen 127.0.0.1:0 --engine none.sock";
 const RULES: &str = "servers = [\"server*\"]\n[[access]]\nname = \"*\"\nlockspaces = [\"*\"]\n";
-
-pub(crate) type Authority = CertifiedIssuer<'static, KeyPair>;
-
-pub(crate) fn authority() -> Authority {
-    let mut params = CertificateParams::default();
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
-}
 
 /// Returns the command-line options for the certificate files that [`Site::issue`] wrote.
 pub(crate) fn tls(name: &str) -> String {
@@ -108,17 +101,12 @@ impl Site {
     }
 
     pub(crate) fn issue_for(&self, by: &Authority, name: &str, until: SystemTime) {
-        let hosts = ["127.0.0.1", "127.0.71.1", "fe80::1", "fe80::2"].map(String::from);
-        let mut params = CertificateParams::new(hosts).unwrap();
-        params.distinguished_name.push(DnType::CommonName, name);
+        let mut params = named(name, &["127.0.0.1", "127.0.71.1", "fe80::1", "fe80::2"]);
         params.not_after = until.into();
-        let key = KeyPair::generate().unwrap();
-        self.write(
-            &format!("{name}.pem"),
-            &params.signed_by(&key, by).unwrap().pem(),
-        );
+        let (certificate, key) = issue(by, &params);
+        self.write(&format!("{name}.pem"), &certificate);
         self.write(&format!("{name}.ca"), &by.pem());
-        self.write(&format!("{name}.key"), &key.serialize_pem());
+        self.write(&format!("{name}.key"), &key);
     }
 
     /// Builds a command from space-separated words.

@@ -4,6 +4,7 @@
 //! a privilege. `programs` builds our binaries, `machine` fakes a host's identity, and `emulator` runs a script under
 //! an old kernel. `recorded` unpacks volume images that Linux's gfs2 wrote.
 
+pub mod certificates;
 pub mod child;
 pub mod effort;
 pub mod emulator;

@@ -2,9 +2,8 @@
 
 use std::fs;
 
-use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair,
-};
+use glockwork_testing::certificates;
+use rcgen::{CertificateParams, ExtendedKeyUsagePurpose};
 use tempfile::TempDir;
 
 use super::{Tls, TlsFiles};
@@ -18,17 +17,14 @@ pub(crate) const BOTH: [ExtendedKeyUsagePurpose; 2] = [
 /// A certificate authority. Its files are in a temporary directory that is removed on drop.
 pub(crate) struct Authority {
     directory: TempDir,
-    issuer: CertifiedIssuer<'static, KeyPair>,
+    issuer: certificates::Authority,
 }
 
 impl Authority {
     pub(crate) fn new() -> Self {
-        let mut params = CertificateParams::default();
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().unwrap();
         let authority = Self {
             directory: TempDir::new().unwrap(),
-            issuer: CertifiedIssuer::self_signed(params, key).unwrap(),
+            issuer: certificates::authority(),
         };
         authority.write("ca.pem", &authority.issuer.pem());
         authority
@@ -55,10 +51,9 @@ impl Authority {
 
     /// Names the files after `host`, because a running server reloads its certificate if the file changes.
     pub(crate) fn issue_with(&self, host: &str, params: CertificateParams) -> [String; 3] {
-        let key = KeyPair::generate().unwrap();
-        let certificate = params.signed_by(&key, &self.issuer).unwrap();
-        let cert = self.write(&format!("{host}.pem"), &certificate.pem());
-        let key = self.write(&format!("{host}.key"), &key.serialize_pem());
+        let (certificate, key) = certificates::issue(&self.issuer, &params);
+        let cert = self.write(&format!("{host}.pem"), &certificate);
+        let key = self.write(&format!("{host}.key"), &key);
         [cert, key, self.ca()]
     }
 
