@@ -44,7 +44,7 @@ pub async fn cluster_id(channel: Channel) -> Result<u128, Status> {
     let reply = convert::introduction(reply.into_inner());
     let reply = reply.map_err(|error| Status::internal(error.to_string()))?;
     let waits = || Status::unavailable("it has not found its cluster yet; see its log");
-    reply.cluster.ok_or_else(waits)
+    Ok(reply.cluster.ok_or_else(waits)?.0)
 }
 
 /// Checks a server before a call. The result must not be cached, because a channel reconnects without notice.

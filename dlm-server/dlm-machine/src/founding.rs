@@ -21,7 +21,7 @@
 //! A cluster with the old identity can therefore have existed only on X's wiped disk.
 //!
 //! For this to hold, the caller must process an introduction ([`Founder::hear`]) before replying to it, and must reply
-//! as a member ([`Introduction::of_member`]) as soon as its storage exists.
+//! as a member ([`introduce_member`]) as soon as its storage exists.
 //!
 //! Servers with different peer lists detect the difference in each other's introductions, and refuse to create a
 //! cluster.
@@ -29,7 +29,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dlm_core::ServerId;
-use glockwork_proto::founding as wire;
 
 use crate::members::{Member, Members, ServerIdentity, VOTERS_MAX};
 use crate::storage::{ClusterId, Founding, Identity, cluster_of};
@@ -39,7 +38,7 @@ mod error;
 mod tests;
 
 pub use error::{FoundingError, Waiting};
-pub use glockwork_proto::founding::Standing;
+pub use glockwork_proto::founding::{Founders, Introduction, Standing};
 
 /// The startup settings of a server with an empty disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,83 +51,29 @@ pub struct Plan {
     pub join: bool,
 }
 
-/// A server's description of itself, sent to a peer.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Introduction {
-    pub server: ServerId,
-    /// Its storage's identity.
-    pub identity: ServerIdentity,
-    /// The cluster that its storage belongs to, if it has one yet.
-    pub cluster: Option<ClusterId>,
-    /// The recipient's status in the sender's cluster: a member, a member that is known with different storage, or not
-    /// a member. `None` if the sender has no cluster or does not know its members yet.
-    pub you: Option<Standing>,
-    /// The servers that the sender wants to found a cluster with, itself included. `None` if it is not founding.
-    pub founders: Option<Founders>,
-}
-
-/// The founding servers, each with its identity if known.
-pub type Founders = BTreeMap<ServerId, Option<ServerIdentity>>;
-
 /// The maximum number of storage identities that one peer may present before founding fails.
 const STORAGES_MAX: usize = 16;
 
-impl From<wire::Introduction> for Introduction {
-    fn from(wire: wire::Introduction) -> Self {
-        Self {
-            server: wire.server,
-            identity: ServerIdentity(wire.identity),
-            cluster: wire.cluster.map(ClusterId),
-            you: wire.you,
-            founders: wire.founders.map(|all| {
-                let identities = all.into_iter();
-                identities
-                    .map(|(server, known)| (server, known.map(ServerIdentity)))
-                    .collect()
-            }),
-        }
-    }
-}
-
-impl From<Introduction> for wire::Introduction {
-    fn from(ours: Introduction) -> Self {
-        Self {
-            server: ours.server,
-            identity: ours.identity.0,
-            cluster: ours.cluster.map(|cluster| cluster.0),
-            you: ours.you,
-            founders: ours.founders.map(|all| {
-                let identities = all.into_iter();
-                identities
-                    .map(|(server, known)| (server, known.map(|known| known.0)))
-                    .collect()
-            }),
-        }
-    }
-}
-
-impl Introduction {
-    /// Returns a cluster member's introduction to the server `to`. `members` is the membership as the sender knows it.
-    #[must_use]
-    pub fn of_member(
-        identity: Identity,
-        members: &Members,
-        (to, to_identity): (ServerId, ServerIdentity),
-    ) -> Self {
-        let you = match members.member(to) {
-            // The sender has not received the membership from its cluster yet.
-            _ if members.is_empty() => None,
-            None => Some(Standing::Stranger),
-            Some(member) if member.identity == to_identity => Some(Standing::Member),
-            Some(_) => Some(Standing::OtherStorage),
-        };
-        Self {
-            server: identity.server,
-            identity: identity.server_identity,
-            cluster: Some(identity.cluster),
-            you,
-            founders: None,
-        }
+/// Returns a cluster member's introduction to the server `to`. `members` is the membership as the sender knows it.
+#[must_use]
+pub fn introduce_member(
+    identity: Identity,
+    members: &Members,
+    (to, to_identity): (ServerId, ServerIdentity),
+) -> Introduction {
+    let you = match members.member(to) {
+        // The sender has not received the membership from its cluster yet.
+        _ if members.is_empty() => None,
+        None => Some(Standing::Stranger),
+        Some(member) if member.identity == to_identity => Some(Standing::Member),
+        Some(_) => Some(Standing::OtherStorage),
+    };
+    Introduction {
+        server: identity.server,
+        identity: identity.server_identity,
+        cluster: Some(identity.cluster),
+        you,
+        founders: None,
     }
 }
 

@@ -16,6 +16,7 @@ pub use addresses::Addresses;
 use std::collections::BTreeMap;
 
 use dlm_core::ServerId;
+pub use glockwork_proto::founding::ServerIdentity;
 use thiserror::Error;
 
 /// The maximum number of members, learners included. Each costs the leader a heartbeat.
@@ -23,16 +24,6 @@ pub const MEMBERS_MAX: usize = 64;
 
 /// The maximum number of voters. A commit waits for a majority of them, and seven survive the loss of three.
 pub const VOTERS_MAX: usize = 7;
-
-/// The random number that a server's storage was given when it was created.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ServerIdentity(pub u128);
-
-impl std::fmt::Debug for ServerIdentity {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "ServerIdentity({:032x})", self.0)
-    }
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Member {

@@ -23,7 +23,7 @@ use super::fields::{identity, repeated, required, server, slot_id, text, unknown
 use super::from_server::event;
 use super::{mode, mode_or_none, queue, resource_name, value};
 use crate::error::WireError;
-use crate::founding::{Introduction, Standing};
+use crate::founding::{ClusterId, Introduction, ServerIdentity, Standing};
 use crate::limits::PEER_MESSAGES_MAX;
 use crate::peer::{PeerFrame, PeerHello, PeerWelcome};
 use crate::version::VersionRange;
@@ -47,17 +47,17 @@ pub fn introduction(wire: wire::Introduction) -> Result<Introduction, WireError>
     let founders: BTreeMap<_, _> = repeated(wire.founders, founder)?;
     Ok(Introduction {
         server: server(wire.server)?,
-        identity: identity("a server's identity", &wire.identity)?,
-        cluster: cluster.transpose()?,
+        identity: ServerIdentity(identity("a server's identity", &wire.identity)?),
+        cluster: cluster.transpose()?.map(ClusterId),
         you,
         founders: (!founders.is_empty()).then_some(founders),
     })
 }
 
-fn founder(wire: wire::Founder) -> Result<(ServerId, Option<u128>), WireError> {
+fn founder(wire: wire::Founder) -> Result<(ServerId, Option<ServerIdentity>), WireError> {
     let known = wire.identity.as_deref();
     let known = known.map(|known| identity("a founder's identity", known));
-    Ok((server(wire.server)?, known.transpose()?))
+    Ok((server(wire.server)?, known.transpose()?.map(ServerIdentity)))
 }
 
 /// Decodes a frame from another server.

@@ -146,13 +146,13 @@ pub fn introduction(of: &Introduction) -> wire::Introduction {
     let founders = of.founders.iter().flatten();
     wire::Introduction {
         server: of.server.0,
-        identity: u128_bytes(of.identity),
-        cluster: of.cluster.map(u128_bytes),
+        identity: u128_bytes(of.identity.0),
+        cluster: of.cluster.map(|it| u128_bytes(it.0)),
         you: you.into(),
         founders: founders
             .map(|(server, identity)| wire::Founder {
                 server: server.0,
-                identity: identity.map(u128_bytes),
+                identity: identity.map(|it| u128_bytes(it.0)),
             })
             .collect(),
     }

@@ -298,7 +298,7 @@ fn a_members_introduction_reports_the_recipients_standing() {
         (&members, 3, ME, Some(Standing::Stranger)),
         (&Members::default(), 1, ME, None),
     ] {
-        let said = Introduction::of_member(identity, members, (ServerId(server), storage));
+        let said = introduce_member(identity, members, (ServerId(server), storage));
         assert_eq!(said.you, expected);
         assert_eq!(
             (said.server, said.cluster),

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use dlm_core::ServerId;
+pub use glockwork_proto::founding::ClusterId;
 
 use super::StorageError;
 use super::format::{DRAFT_FILE, digest};
@@ -14,11 +15,6 @@ use crate::members::ServerIdentity;
 pub const FORMAT: u32 = 1;
 
 pub const FILE: &str = "identity";
-
-/// The id that a cluster gets at its founding: a random number, or [`cluster_of`] its first servers' random identities.
-/// Servers ignore messages from other clusters.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ClusterId(pub u128);
 
 /// Computes the id of the cluster that these servers found together. Each of them computes it independently.
 ///

@@ -17,7 +17,7 @@ use crate::access::owners::Owners;
 use crate::access::{Caller, Policy};
 use crate::fence::Fencer;
 use crate::fence::reboots::Reboots;
-use crate::founding::{Decision, Founder, FoundingError, Introduction};
+use crate::founding::{Decision, Founder, FoundingError, Introduction, introduce_member};
 use crate::gate;
 use crate::members::{Members, ServerIdentity};
 use crate::metrics::Metrics;
@@ -87,7 +87,7 @@ impl Running {
     ) -> Result<Introduction, Status> {
         let handle = &self.handle;
         let members = handle.look(|machine, _| machine.replica().members().clone());
-        Ok(Introduction::of_member(self.identity, &members.await?, to))
+        Ok(introduce_member(self.identity, &members.await?, to))
     }
 }
 
@@ -251,7 +251,7 @@ impl ServiceContext {
                 return Ok(founder.introduction());
             }
             Stage::Founded(identity, members) => {
-                return Ok(Introduction::of_member(*identity, members, to));
+                return Ok(introduce_member(*identity, members, to));
             }
             Stage::Running(running) => running.clone(),
         };

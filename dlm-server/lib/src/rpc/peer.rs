@@ -35,8 +35,8 @@ impl wire::founding_server::Founding for FoundingService {
         }
         caller.server()?;
         let theirs = convert::introduction(request.into_inner()).map_err(invalid_argument)?;
-        let ours = self.0.greet(theirs.into()).await?;
-        Ok(Response::new(render::introduction(&ours.into())))
+        let ours = self.0.greet(theirs).await?;
+        Ok(Response::new(render::introduction(&ours)))
     }
 }
 

@@ -13,14 +13,14 @@ use crate::{render, strategies};
 prop_compose! {
     fn introductions()(
         server in 1_u64..,
-        identity: u128,
-        cluster in option::of(any::<u128>()),
+        identity in any::<u128>().prop_map(ServerIdentity),
+        cluster in option::of(any::<u128>().prop_map(ClusterId)),
         you in option::of(prop_oneof![
             Just(Standing::Stranger),
             Just(Standing::OtherStorage),
             Just(Standing::Member),
         ]),
-        founders in option::of(btree_map((1_u64..).prop_map(ServerId), option::of(any::<u128>()), 1..8)),
+        founders in option::of(btree_map((1_u64..).prop_map(ServerId), option::of(any::<u128>().prop_map(ServerIdentity)), 1..8)),
     ) -> Introduction {
         Introduction { server: ServerId(server), identity, cluster, you, founders }
     }

@@ -176,7 +176,7 @@ impl World {
                 let members = known
                     .iter()
                     .map(|(&server, &identity)| (server, Member { identity, voter }));
-                Introduction::of_member(identity, &Members::new(members), asked_by)
+                introduce_member(identity, &Members::new(members), asked_by)
             }
         };
         Some(Message {

@@ -7,7 +7,7 @@ use dlm_core::cluster::{ClusterOptions, CommandRefusal, Endpoint, Origin, Role};
 use dlm_core::recovery::PhaseName;
 use dlm_core::{LockId, Mode, ServerId, SlotId, Status};
 
-use super::super::{Input, Notice, ServerMachine};
+use super::super::{Notice, ServerMachine};
 use super::client::{SPACE, name};
 use super::failover::{pass_on, queue_up};
 use super::seeds;
