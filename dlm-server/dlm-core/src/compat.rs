@@ -5,7 +5,7 @@
 
 use alloc::vec::Vec;
 
-use crate::ids::{SessionId, Tick};
+use crate::ids::{OpId, SessionId, Tick};
 use crate::link::{BulkOperation, Event, OperationKind};
 use crate::message::{Input, Output};
 use crate::operation::{Action, Operation};
@@ -14,55 +14,37 @@ use crate::recovery::{MasterOutputs, SlotInput, SlotMaster, SlotOutput};
 use crate::table::LockTable;
 use crate::table::Scope;
 
-/// The largest event buffer that a table keeps between steps. Most steps give one or two events.
-const SPARE_EVENTS_MAX: usize = 64;
-
 impl LockTable {
     /// Handles one input and appends the outputs to `out`. `now` must never decrease.
     pub fn step(&mut self, now: Tick, input: Input, out: &mut Vec<Output>) {
-        self.run(now, out, |table, out| match input {
-            Input::SessionStarted { session } => table.add_session(session),
+        let mut outputs = Outputs::default();
+        match input {
+            Input::SessionStarted { session } => self.add_session(session),
             Input::SessionEnded { session } => {
-                table.start_sweep(session, Scope::Session { dirty: true }, None, out);
+                self.start_sweep(session, Scope::Session { dirty: true }, None, &mut outputs);
             }
             Input::ConfigureLockspace { lockspace, options } => {
-                table.configure_lockspace(lockspace, options)
+                self.configure_lockspace(lockspace, options)
             }
-            Input::OpenLockspace { session, lockspace } => table.open_lockspace(session, lockspace),
-            Input::LockspaceEnded { lockspace } => table.end_lockspace(lockspace),
+            Input::OpenLockspace { session, lockspace } => self.open_lockspace(session, lockspace),
+            Input::LockspaceEnded { lockspace } => self.end_lockspace(lockspace),
             Input::EndWait {
                 session,
                 lock,
                 serial,
-            } => table.end_wait(now, session, lock, serial, out),
+            } => self.end_wait(now, session, lock, serial, &mut outputs),
             other => {
                 let operation = other.into_operation().expect("only operations are left");
-                table.operate(now, &operation, out);
+                self.operate(now, &operation, &mut outputs);
             }
-        });
-    }
-
-    fn run(
-        &mut self,
-        now: Tick,
-        out: &mut Vec<Output>,
-        start: impl FnOnce(&mut Self, &mut Outputs),
-    ) {
-        let mut outputs = Outputs {
-            events: core::mem::take(&mut self.spare_events),
-            traces: None,
-        };
-        start(self, &mut outputs);
+        }
         self.finish(now, &mut outputs);
         out.extend(
             outputs
                 .events
-                .drain(..)
+                .into_iter()
                 .map(|(to, event)| output(to, event)),
         );
-        if outputs.events.capacity() <= SPARE_EVENTS_MAX {
-            self.spare_events = outputs.events;
-        }
     }
 }
 
@@ -95,6 +77,20 @@ impl MasterOutputs {
 }
 
 impl Input {
+    /// Converts a session's operation on one lock.
+    #[must_use]
+    #[rustfmt::skip]
+    pub fn single(session: SessionId, op: OpId, kind: OperationKind) -> Self {
+        match kind {
+            OperationKind::Request { lockspace, lock, name, mode, flags, owner } =>
+                Self::Request { session, op, lockspace, lock, name, mode, flags, owner },
+            OperationKind::Convert { lock, mode, flags, owner, value } =>
+                Self::Convert { session, op, lock, mode, flags, owner, value },
+            OperationKind::Unlock { lock, flags, value, .. } => Self::Unlock { session, op, lock, flags, value },
+            OperationKind::Cancel { lock } => Self::Cancel { session, op, lock },
+        }
+    }
+
     /// Converts a session's operation. Returns `None` for every other input.
     #[must_use]
     #[inline]

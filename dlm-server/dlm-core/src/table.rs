@@ -19,7 +19,6 @@ mod state;
 mod sweep;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
-use alloc::vec::Vec;
 
 use crate::deadlock::Queue;
 use crate::flags::{RequestFlags, StatusFlags};
@@ -75,7 +74,6 @@ impl LockTable {
             remnants: Remnants::default(),
             callbacks: VecDeque::new(),
             background: VecDeque::new(),
-            spare_events: Vec::new(),
         }
     }
 

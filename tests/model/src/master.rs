@@ -166,40 +166,18 @@ fn replay(history: &[(usize, Message)]) -> LockTable {
 
 /// Applies one message from a node, and returns the table's messages to the nodes.
 fn apply(table: &mut LockTable, node: usize, message: Message) -> Vec<(usize, MasterMessage)> {
-    let (session, lock, op) = (session(node), LOCK, OPERATION);
-    let input = match message {
-        Message::Request { mode, flags, owner } => Input::Request {
-            session,
-            op,
-            lockspace: LOCKSPACE,
-            lock,
-            name: ResourceName::new(b"a lock").expect("the name fits"),
-            mode,
-            flags,
-            owner,
-        },
-        Message::Convert { mode, flags, owner } => Input::Convert {
-            session,
-            op,
-            lock,
-            mode,
-            flags,
-            owner,
-            value: None,
-        },
-        Message::Unlock => Input::Unlock {
-            session,
-            op,
-            lock,
-            flags: RequestFlags::empty(),
-            value: None,
-        },
-        Message::Cancel => Input::Cancel {
-            session,
-            op: CANCEL,
-            lock,
-        },
+    let op = if message == Message::Cancel {
+        CANCEL
+    } else {
+        OPERATION
     };
+    let resource = || {
+        (
+            LOCKSPACE,
+            ResourceName::new(b"a lock").expect("the name fits"),
+        )
+    };
+    let input = Input::single(session(node), op, message.operation(LOCK, None, resource));
     let mut out = Vec::new();
     table.step(Tick(0), input, &mut out);
     out.into_iter().filter_map(to_message).collect()

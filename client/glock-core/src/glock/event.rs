@@ -3,7 +3,9 @@
 
 use core::fmt;
 
-use dlm_core::{Mode, Owner, Refusal, RequestFlags, Status, Token};
+use dlm_core::link::OperationKind;
+use dlm_core::{LockId, LockspaceId, Mode, Owner, Refusal, RequestFlags, ResourceName};
+use dlm_core::{Status, Token, ValueBlock};
 
 use super::flags::HolderFlags;
 use super::state::State;
@@ -125,6 +127,46 @@ pub enum Message {
     Unlock,
     /// Cancels the pending request or conversion, if it is still waiting.
     Cancel,
+}
+
+impl Message {
+    /// Returns the operation on the glock's `lock`, which stores `value`. Only a request calls `resource`.
+    pub fn operation(
+        self,
+        lock: LockId,
+        value: Option<ValueBlock>,
+        resource: impl FnOnce() -> (LockspaceId, ResourceName),
+    ) -> OperationKind {
+        match self {
+            Self::Request { mode, flags, owner } => {
+                let (lockspace, name) = resource();
+                OperationKind::Request {
+                    lockspace,
+                    lock,
+                    name,
+                    mode,
+                    flags,
+                    owner,
+                }
+            }
+            Self::Convert { mode, flags, owner } => OperationKind::Convert {
+                lock,
+                mode,
+                flags,
+                owner,
+                value,
+            },
+            Self::Unlock => OperationKind::Unlock {
+                lock,
+                flags: value
+                    .as_ref()
+                    .map_or(RequestFlags::empty(), |_| RequestFlags::VALBLK),
+                value,
+                quiet: false,
+            },
+            Self::Cancel => OperationKind::Cancel { lock },
+        }
+    }
 }
 
 /// Why a holder was not granted.

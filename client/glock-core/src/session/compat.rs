@@ -2,16 +2,14 @@
 //! which match a reply to its request, are plain numbers. It suits callers that log or compare inputs and outputs, such
 //! as the simulator.
 
-use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use dlm_core::cluster::{ClusterOptions, Endpoint, Name, ReplayOrder};
-use dlm_core::{LockId, LockspaceId, LogIndex, Mode, Owner, SessionId, Tick};
+use dlm_core::Tick;
 
 use super::SessionMachine;
-use super::call::{Call, CallAnswer, CallId};
-use super::event::{Action, Incoming, LockNotice, Loss, Outcome, Request, StreamId, Tag};
-use super::link::{BulkOperation, FromServer, Hello, OperationKind, ToServer};
+use super::call::{CallAnswer, CallId};
+use super::event::{Action, Incoming, Request, StreamId, Tag};
+use super::link::FromServer;
 
 /// A session whose tags are [`Ticket`]s.
 pub type Session = SessionMachine<Ticket>;
@@ -43,73 +41,11 @@ pub enum Input {
     Closed {
         stream: StreamId,
     },
-    Operate {
-        ticket: Ticket,
-        kind: OperationKind,
-    },
-    Everywhere {
-        ticket: Ticket,
-        kind: BulkOperation,
-    },
-    OpenLockspace {
-        ticket: Ticket,
-        name: Name,
-        options: Option<ClusterOptions>,
-    },
-    Replayed {
-        ticket: Ticket,
-        lockspace: LockspaceId,
-        dead: SessionId,
-    },
+    Request(Ticket, Request),
     Goodbye,
 }
 
-/// An [`Action`] or a [`LockNotice`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Output {
-    Call {
-        call: CallId,
-        endpoint: Endpoint,
-        request: Box<Call>,
-    },
-    Open {
-        stream: StreamId,
-        endpoint: Endpoint,
-        hello: Hello,
-    },
-    Send {
-        stream: StreamId,
-        message: ToServer,
-    },
-    Close {
-        stream: StreamId,
-    },
-    Joined {
-        session: SessionId,
-        joined: LogIndex,
-    },
-    Answer {
-        ticket: Ticket,
-        answer: Outcome,
-    },
-    Blocking {
-        lock: LockId,
-        mode: Mode,
-    },
-    Orphaned {
-        lock: LockId,
-        owner: Owner,
-    },
-    Weakened {
-        lock: LockId,
-        mode: Mode,
-    },
-    ReplayWanted(ReplayOrder),
-    Lost {
-        why: Loss,
-    },
-    Ended,
-}
+pub type Output = Action<Ticket>;
 
 // Above 128 bytes, moves become `memcpy` calls.
 const _: () = assert!(size_of::<Input>() <= 128 && size_of::<Output>() <= 128);
@@ -128,67 +64,18 @@ impl Session {
             }
             Input::Closed { stream } => self.handle(now, Incoming::Closed { stream }, actions),
             Input::Goodbye => self.handle(now, Incoming::Goodbye, actions),
-            Input::Operate { ticket, kind } => {
-                self.submit(now, Request::Lock(kind), ticket, actions)
-            }
-            Input::Everywhere { ticket, kind } => {
-                self.submit(now, Request::Bulk(kind), ticket, actions)
-            }
-            Input::OpenLockspace {
-                ticket,
-                name,
-                options,
-            } => self.submit(now, Request::Open { name, options }, ticket, actions),
-            Input::Replayed {
-                ticket,
-                lockspace,
-                dead,
-            } => self.submit(now, Request::Replayed { lockspace, dead }, ticket, actions),
+            Input::Request(ticket, request) => self.submit(now, request, ticket, actions),
         }
         if matches!(actions.last(), Some(Action::Lost { .. } | Action::Ended)) {
             // Messages that earlier steps left in `out` must not be sent either.
-            use Output::{Call, Open, Send};
+            use Action::{Call, Open, Send};
             out.retain(|output| !matches!(output, Send { .. } | Call { .. } | Open { .. }));
         }
-        out.extend(actions.drain(..).filter_map(output));
+        // A ticket has no listener that could be gone.
+        out.extend(
+            actions
+                .drain(..)
+                .filter(|it| !matches!(it, Action::Gone(_))),
+        );
     }
-}
-
-fn output(action: Action<Ticket>) -> Option<Output> {
-    Some(match action {
-        Action::Call {
-            call,
-            endpoint,
-            request,
-        } => Output::Call {
-            call,
-            endpoint,
-            request,
-        },
-        Action::Open {
-            stream,
-            endpoint,
-            hello,
-        } => Output::Open {
-            stream,
-            endpoint,
-            hello,
-        },
-        Action::Send { stream, message } => Output::Send { stream, message },
-        Action::Close { stream } => Output::Close { stream },
-        Action::Joined { session, joined } => Output::Joined { session, joined },
-        Action::Answer { tag, answer } => Output::Answer {
-            ticket: tag,
-            answer,
-        },
-        Action::Notify { lock, notice, .. } => match notice {
-            LockNotice::Blocking(mode) => Output::Blocking { lock, mode },
-            LockNotice::Orphaned(owner) => Output::Orphaned { lock, owner },
-            LockNotice::Weakened(mode) => Output::Weakened { lock, mode },
-        },
-        Action::Gone(_) => return None,
-        Action::ReplayWanted(order) => Output::ReplayWanted(order),
-        Action::Lost { why } => Output::Lost { why },
-        Action::Ended => Output::Ended,
-    })
 }

@@ -97,10 +97,20 @@ fn joined() -> CallAnswer {
 }
 
 fn open_space(ticket: u64) -> Input {
-    Input::OpenLockspace {
-        ticket: Ticket(ticket),
-        name: Name::new("space").expect("a name"),
-        options: None,
+    Input::Request(
+        Ticket(ticket),
+        Request::Open {
+            name: Name::new("space").expect("a name"),
+            options: None,
+        },
+    )
+}
+
+const fn notified(lock: LockId, notice: LockNotice) -> Output {
+    Output::Notify {
+        listener: None,
+        lock,
+        notice,
     }
 }
 
@@ -283,7 +293,7 @@ impl TestClient {
 
     fn operate(&mut self, ticket: u64, kind: OperationKind) -> &mut Self {
         let ticket = Ticket(ticket);
-        self.input(Input::Operate { ticket, kind })
+        self.input(Input::Request(ticket, Request::Lock(kind)))
     }
 
     /// Requests a lock on "a", which server 1 grants. Lock, operation and ticket have the same number.
@@ -321,7 +331,10 @@ impl TestClient {
     /// Returns the answers of the last step, with their tickets.
     fn answers(&self) -> Vec<(u64, Outcome)> {
         let answers = self.out.iter().filter_map(|output| match output {
-            Output::Answer { ticket, answer } => Some((ticket.0, answer.clone())),
+            Output::Answer {
+                tag: ticket,
+                answer,
+            } => Some((ticket.0, answer.clone())),
             _ => None,
         });
         answers.collect()

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use dlm_core::{
     Input as TableInput, Limits, LockId, LockTable, LockspaceId, OpId, Output as TableOutput,
-    Owner, RequestFlags, SessionId, StatusFlags, Tick, ValueBlock,
+    Owner, SessionId, StatusFlags, Tick, ValueBlock,
 };
 use glock_core::glock::{HoldRule, HoldTime};
 use glock_core::{
@@ -343,45 +343,14 @@ impl World {
         let lock = local.locks[glock];
         let value = local.glocks[glock].unstored_value();
         let value = value.map(|bytes| ValueBlock::new(bytes).unwrap());
-        local.to_table.push_back(match message {
-            Message::Request { mode, flags, owner } => {
-                let name = local.glocks[glock].name().resource();
-                let lockspace = SPACE;
-                TableInput::Request {
-                    session,
-                    op,
-                    lockspace,
-                    lock,
-                    name,
-                    mode,
-                    flags,
-                    owner,
-                }
-            }
-            Message::Convert { mode, flags, owner } => TableInput::Convert {
-                session,
-                op,
-                lock,
-                mode,
-                flags,
-                owner,
-                value,
-            },
-            Message::Unlock => TableInput::Unlock {
-                session,
-                op,
-                lock,
-                flags: match value {
-                    Some(_) => RequestFlags::VALBLK,
-                    None => RequestFlags::empty(),
-                },
-                value,
-            },
-            Message::Cancel => {
-                local.cancels.insert(op);
-                TableInput::Cancel { session, op, lock }
-            }
-        });
+        if message == Message::Cancel {
+            local.cancels.insert(op);
+        }
+        let resource = || (SPACE, local.glocks[glock].name().resource());
+        let kind = message.operation(lock, value, resource);
+        local
+            .to_table
+            .push_back(TableInput::single(session, op, kind));
     }
 
     /// Does a task's I/O at its grant: reads through the cache (SH), also writes to it (EX), or writes to the disk

@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use dlm_core::link::OperationKind;
 use dlm_core::{
     LockId, LockspaceId, Mode, Owner, RequestFlags, StatusFlags, Tick, Token, ValueBlock,
 };
@@ -462,39 +461,19 @@ impl GlockTable {
         }
     }
 
-    fn send(self: &Arc<Self>, entry: &mut Entry, message: Message) {
+    fn send(self: &Arc<Self>, entry: &mut Entry, mut message: Message) {
         let name = entry.glock.name();
         let value = self.value_to_store(&entry.glock);
-        let kind = match message {
-            Message::Request { mode, flags, owner } => {
-                entry.lock = self.session.new_lock();
-                OperationKind::Request {
-                    lockspace: self.lockspace,
-                    lock: entry.lock,
-                    name: self.objects.resource(name),
-                    mode,
-                    flags: self.value_flags(flags),
-                    owner,
-                }
+        match &mut message {
+            Message::Request { flags, .. } => {
+                (entry.lock, *flags) = (self.session.new_lock(), self.value_flags(*flags));
             }
-            Message::Convert { mode, flags, owner } => OperationKind::Convert {
-                lock: entry.lock,
-                mode,
-                flags: self.value_flags(flags),
-                owner,
-                value,
-            },
-            Message::Unlock => OperationKind::Unlock {
-                lock: entry.lock,
-                flags: match value {
-                    Some(_) => RequestFlags::VALBLK,
-                    None => RequestFlags::empty(),
-                },
-                value,
-                quiet: false,
-            },
+            Message::Convert { flags, .. } => *flags = self.value_flags(*flags),
+            Message::Unlock => {}
             Message::Cancel => return self.session.send(Command::cancel(entry.lock)),
-        };
+        }
+        let resource = || (self.lockspace, self.objects.resource(name));
+        let kind = message.operation(entry.lock, value, resource);
         let reply_to = ReplyTo::Lock(Listener::Glock(Arc::<Self>::downgrade(self), name));
         let request = Request::Lock(kind);
         let trace = traces::current().or_else(|| entry.trace());

@@ -2,13 +2,11 @@
 //! that change them.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
-use alloc::vec::Vec;
 
 use super::index::Index;
 use super::remnants::Remnants;
 use crate::ids::{LockspaceId, OpId, Owner, ResourceName, SessionId};
 use crate::limits::Limits;
-use crate::link::Event;
 use crate::message::LockspaceOptions;
 use crate::mode::Mode;
 use crate::resource::lock::{LockKey, Locks, ResourceKey};
@@ -35,8 +33,6 @@ pub struct LockTable {
     /// Blocking callbacks that were too many to send at once. They take priority over all background jobs.
     pub(super) callbacks: VecDeque<Callbacks>,
     pub(super) background: VecDeque<BackgroundJob>,
-    /// A reusable buffer that avoids an allocation in [`LockTable::step`]. Empty between steps.
-    pub(crate) spare_events: Vec<(SessionId, Event)>,
 }
 
 /// A session's part of the table.

@@ -6,6 +6,7 @@ use dlm_core::link::{BulkOperation, OperationKind};
 use dlm_core::value::{Transfer, VALUE_BYTES_DEFAULT};
 use dlm_core::{LockId, Mode, Owner, RequestFlags, ResourceName, Tick, ValueBlock};
 use glock_core::session::Input;
+use glock_core::session::Request;
 
 use super::super::Random;
 use super::records::Records;
@@ -127,7 +128,7 @@ impl Actor {
         }
         let (kind, patience_us) = self.operation(now, random, records)?;
         let ticket = records.record_operation(now, &kind, patience_us, facts);
-        Some(Input::Operate { ticket, kind })
+        Some(Input::Request(ticket, Request::Lock(kind)))
     }
 
     /// Sometimes opens the extra lockspace, or leaves it if the client has no locks in it.
@@ -142,10 +143,10 @@ impl Actor {
             return wants.then(|| self.open_lockspace(records, facts));
         }
         let lockspace = records.unused().filter(|_| random.per_mille(200))?;
-        Some(Input::Everywhere {
-            ticket: records.record_leave(facts),
-            kind: BulkOperation::LeaveLockspace { lockspace },
-        })
+        Some(Input::Request(
+            records.record_leave(facts),
+            Request::Bulk(BulkOperation::LeaveLockspace { lockspace }),
+        ))
     }
 
     /// Opens the next lockspace.
@@ -156,11 +157,13 @@ impl Actor {
             replayed: true,
             ..ClusterOptions::default()
         };
-        Input::OpenLockspace {
+        Input::Request(
             ticket,
-            name: Name::new(text).expect("a name"),
-            options: (self.workload == Workload::Journals).then_some(journals),
-        }
+            Request::Open {
+                name: Name::new(text).expect("a name"),
+                options: (self.workload == Workload::Journals).then_some(journals),
+            },
+        )
     }
 
     /// Chooses a lock operation, and how many microseconds the client will wait for it before it gives up.

@@ -17,6 +17,7 @@ use glock_core::session::{
     Config, Input as SessionInput, Loss, Outcome, Output as SessionOutput, Session, SessionPhase,
     StreamId,
 };
+use glock_core::session::{LockNotice, Request};
 
 use super::super::process::Birth;
 use super::super::{Input, Output, ProcessId, Random, StreamKey};
@@ -213,8 +214,7 @@ impl Client {
         let concerns_locks = matches!(
             output,
             SessionOutput::Answer { .. }
-                | SessionOutput::Blocking { .. }
-                | SessionOutput::Weakened { .. }
+                | SessionOutput::Notify { .. }
                 | SessionOutput::ReplayWanted(_)
         );
         concerns_locks && (self.paused_since.is_some() || !self.deferred.is_empty())
@@ -298,11 +298,7 @@ impl Client {
                 .records
                 .record_call(format!("replayed {}", dead.0), &mut facts);
             out.extend(facts.into_iter().map(Output::Fact));
-            let report = SessionInput::Replayed {
-                ticket,
-                lockspace,
-                dead,
-            };
+            let report = SessionInput::Request(ticket, Request::Replayed { lockspace, dead });
             self.step_session(now, report, out);
         }
     }
@@ -456,7 +452,10 @@ impl Client {
                 facts.push(Fact::Joined { client, session });
                 self.records.record_join(&mut facts);
             }
-            SessionOutput::Answer { ticket, answer } => {
+            SessionOutput::Answer {
+                tag: ticket,
+                answer,
+            } => {
                 self.records.answered(ticket, answer.clone(), &mut facts);
                 out.extend(facts.drain(..).map(Output::Fact));
                 if let Outcome::Lock(completion) = &answer {
@@ -465,16 +464,19 @@ impl Client {
                     });
                 }
             }
-            SessionOutput::Blocking { lock, mode } => {
-                self.records.blocked(lock, mode, &mut facts);
-                out.extend(facts.drain(..).map(Output::Fact));
-                self.with_glocks(now, out, |glocks, context| {
-                    glocks.blocked(lock, mode, context);
-                });
-            }
-            // This client never ends individual tasks.
-            SessionOutput::Orphaned { .. } => {}
-            SessionOutput::Weakened { lock, mode } => self.records.weakened(lock, mode, &mut facts),
+            SessionOutput::Notify { lock, notice, .. } => match notice {
+                LockNotice::Blocking(mode) => {
+                    self.records.blocked(lock, mode, &mut facts);
+                    out.extend(facts.drain(..).map(Output::Fact));
+                    self.with_glocks(now, out, |glocks, context| {
+                        glocks.blocked(lock, mode, context);
+                    });
+                }
+                // This client never ends individual tasks.
+                LockNotice::Orphaned(_) => {}
+                LockNotice::Weakened(mode) => self.records.weakened(lock, mode, &mut facts),
+            },
+            SessionOutput::Gone(_) => {}
             SessionOutput::ReplayWanted(order) => {
                 let (client, dead, lockspace) = (self.id(), order.dead, order.lockspace);
                 facts.push(Fact::ReplayWanted {

@@ -11,12 +11,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Debug;
 
 use dlm_core::link::OperationKind;
-use dlm_core::{LockId, Mode, Owner, RequestFlags, StatusFlags, Tick, Token, ValueBlock};
+use dlm_core::{LockId, Mode, Owner, StatusFlags, Tick, Token, ValueBlock};
 use glock_core::glock::flags::HolderFlags;
 use glock_core::glock::name::GlockName;
 use glock_core::glock::state::State;
 use glock_core::glock::value::VALUE_BYTES;
 use glock_core::glock::{Glock, GlockValue, HoldTime, HolderId, Input, Message, Output, Release};
+use glock_core::session::Request;
 use glock_core::session::{Completion, Input as SessionInput, Ticket as SessionTicket};
 
 use super::super::Random;
@@ -380,36 +381,11 @@ impl Glocks {
         let value = entry.glock.unstored_value();
         let value =
             value.map(|bytes| ValueBlock::new(bytes).expect("the value fits a value block"));
-        let kind = match message {
-            Message::Request { mode, flags, owner } => {
-                entry.lock = context.records.new_lock();
-                OperationKind::Request {
-                    lockspace: context.records.lockspaces[0],
-                    lock: entry.lock,
-                    name: entry.glock.name().resource(),
-                    mode,
-                    flags,
-                    owner,
-                }
-            }
-            Message::Convert { mode, flags, owner } => OperationKind::Convert {
-                lock: entry.lock,
-                mode,
-                flags,
-                owner,
-                value,
-            },
-            Message::Unlock => OperationKind::Unlock {
-                lock: entry.lock,
-                flags: match value {
-                    Some(_) => RequestFlags::VALBLK,
-                    None => RequestFlags::empty(),
-                },
-                value,
-                quiet: false,
-            },
-            Message::Cancel => OperationKind::Cancel { lock: entry.lock },
-        };
+        if let Message::Request { .. } = message {
+            entry.lock = context.records.new_lock();
+        }
+        let resource = || (context.records.lockspaces[0], entry.glock.name().resource());
+        let kind = message.operation(entry.lock, value, resource);
         self.submit(number, kind, context);
     }
 
@@ -430,7 +406,7 @@ impl Glocks {
         }
         context
             .session_inputs
-            .push(SessionInput::Operate { ticket, kind });
+            .push(SessionInput::Request(ticket, Request::Lock(kind)));
     }
 }
 

@@ -4,6 +4,7 @@
 use dlm_core::cluster::{Name, Versions};
 use dlm_core::link::{BulkOperation, OperationKind};
 use dlm_core::{LockId, LockspaceId, Mode, Owner, RequestFlags, ResourceName, Status, Tick};
+use glock_core::session::Request;
 use glock_core::session::{
     Config, Input as SessionInput, Outcome, Output as SessionOutput, Session, StreamId, Ticket,
 };
@@ -69,7 +70,7 @@ impl Hoarder {
                     Some((_, Ending::Leave)) => {
                         let (ticket, lockspace) = (Ticket(0), self.lockspace);
                         let kind = BulkOperation::LeaveLockspace { lockspace };
-                        SessionInput::Everywhere { ticket, kind }
+                        SessionInput::Request(ticket, Request::Bulk(kind))
                     }
                 }
             }
@@ -138,11 +139,13 @@ impl Hoarder {
                 let stream = self.birth.stream_key(stream.0);
                 return Some(Output::Close { stream });
             }
-            SessionOutput::Joined { .. } => inputs.push(SessionInput::OpenLockspace {
-                ticket: Ticket(0),
-                name: Name::new("hoard").expect("a name"),
-                options: None,
-            }),
+            SessionOutput::Joined { .. } => inputs.push(SessionInput::Request(
+                Ticket(0),
+                Request::Open {
+                    name: Name::new("hoard").expect("a name"),
+                    options: None,
+                },
+            )),
             SessionOutput::Answer { answer, .. } => self.answered(&answer, inputs),
             SessionOutput::Lost { .. } => self.counters.increment(CoveragePoint::SessionLost),
             _ => {}
@@ -179,6 +182,6 @@ impl Hoarder {
             owner: Owner(0),
         };
         let ticket = Ticket(number);
-        SessionInput::Operate { ticket, kind }
+        SessionInput::Request(ticket, Request::Lock(kind))
     }
 }

@@ -11,7 +11,7 @@ const LEAVE: BulkOperation = BulkOperation::LeaveLockspace { lockspace: SPACE };
 impl TestClient {
     fn bulk(&mut self, ticket: u64, kind: BulkOperation) {
         let ticket = Ticket(ticket);
-        self.input(Input::Everywhere { ticket, kind });
+        self.input(Input::Request(ticket, Request::Bulk(kind)));
     }
 }
 
@@ -109,7 +109,10 @@ fn orphans_stay_until_they_are_purged_or_adopted() {
     client.bulk(2, OWNER_ENDS);
     let (lock, owner) = (LockId(1), Owner(1));
     client.event(1, ("a", 1), Event::Orphaned { lock, owner });
-    assert_eq!(client.out, vec![Output::Orphaned { lock, owner }]);
+    assert_eq!(
+        client.out,
+        vec![notified(lock, LockNotice::Orphaned(owner))]
+    );
     client.event(1, ("a", 1), purged(2, 0));
     assert_eq!(client.answers(), vec![(2, Outcome::Purged { locks: 0 })]);
     assert_eq!(client.session.counts(), (1, 0));

@@ -91,7 +91,10 @@ impl World {
                 }
             }
             Output::Close { stream } => self.cluster.break_stream(stream),
-            Output::Answer { ticket, answer } => {
+            Output::Answer {
+                tag: ticket,
+                answer,
+            } => {
                 let known = self.unanswered.remove(&ticket.0);
                 assert!(known, "{ticket:?} is answered twice: {answer:?}");
                 self.answered += 1;
@@ -172,7 +175,7 @@ impl World {
         self.next_ticket += 1;
         self.unanswered.insert(ticket);
         let ticket = Ticket(ticket);
-        self.input(Input::Operate { ticket, kind });
+        self.input(Input::Request(ticket, Request::Lock(kind)));
     }
 
     /// Performs one random step. If `with_faults`, that may be a new operation, a move of a slot (shard) or a failure.

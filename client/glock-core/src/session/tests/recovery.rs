@@ -65,7 +65,15 @@ fn claimed(mode: Mode, kind: OperationKind) -> (Vec<Claim>, Vec<u64>, Vec<Output
     move_slots(&mut client, PlaceOrigin::Lost);
     let all = acknowledge_claims(&mut client);
     let mut weakened = client.log;
-    weakened.retain(|output| matches!(output, Output::Weakened { .. }));
+    weakened.retain(|output| {
+        matches!(
+            output,
+            Output::Notify {
+                notice: LockNotice::Weakened(_),
+                ..
+            }
+        )
+    });
     let mut found = Vec::new();
     let mut resent = Vec::new();
     for message in all {
@@ -122,7 +130,7 @@ fn unanswered_operations_are_claimed_according_to_their_kind() {
 fn lock_weakened_by_its_claim_is_reported() {
     let (_, _, weakened) = claimed(Mode::Pr, convert(1, Mode::Cw, NONE));
     let (lock, mode) = (LockId(1), Mode::Cr);
-    assert_eq!(weakened, vec![Output::Weakened { lock, mode }]);
+    assert_eq!(weakened, vec![notified(lock, LockNotice::Weakened(mode))]);
     let (_, _, weakened) = claimed(Mode::Ex, convert(1, Mode::Nl, NONE));
     assert_eq!(weakened, vec![], "the holder asked for the weaker mode");
 }
@@ -290,7 +298,7 @@ fn a_planned_move_resends_operations_with_the_same_id() {
     let (lock, mode) = (LockId(1), Mode::Pr);
     assert_eq!(
         client.out.last(),
-        Some(&Output::Blocking { lock, mode }),
+        Some(&notified(lock, LockNotice::Blocking(mode))),
         "the callback is repeated after the answer"
     );
     client.event(2, ("a", 2), granted(1, 1, Mode::Ex, 9));

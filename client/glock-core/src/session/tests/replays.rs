@@ -37,11 +37,13 @@ impl TestClient {
 
     fn report_replay(&mut self, ticket: u64) -> CallId {
         let ticket = Ticket(ticket);
-        self.input(Input::Replayed {
+        self.input(Input::Request(
             ticket,
-            lockspace: SPACE,
-            dead: DEAD,
-        });
+            Request::Replayed {
+                lockspace: SPACE,
+                dead: DEAD,
+            },
+        ));
         let replay = NamedReplay {
             dead: DEAD,
             lockspace: SPACE,
