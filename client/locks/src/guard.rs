@@ -2,7 +2,6 @@
 //! callbacks. Unlike a glock, the lock does not stay cached: dropping the guard releases it.
 
 use std::future::poll_fn;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -18,7 +17,7 @@ use tracing::{Instrument, debug_span};
 
 use crate::command::Command;
 use crate::error::{LockError, TryLockError};
-use crate::raw::{Busy, CallbackReader, RawLock, Value};
+use crate::raw::{Busy, RawLock, Value};
 use crate::session::Session;
 
 /// A lock that is held. Dropping it unlocks, without waiting for the reply. A busy session may delay that unlock by a
@@ -29,8 +28,6 @@ pub struct Guard {
     owner: Owner,
     /// Whether the lock has used `VALBLK`. Otherwise an unlock cannot store a value.
     with_value: bool,
-    /// Whether `on_blocked` was called.
-    has_closure: bool,
 }
 
 impl Guard {
@@ -62,7 +59,6 @@ impl Guard {
             raw,
             owner,
             with_value: flags.contains(RequestFlags::VALBLK),
-            has_closure: false,
         };
         span.in_scope(|| guard.send(kind));
         match guard.granted(answer).instrument(span).await {
@@ -308,58 +304,12 @@ impl Guard {
     ///
     /// Unread callbacks for the same mode are merged.
     pub async fn blocked(&mut self) -> Option<Mode> {
-        poll_fn(|context| self.raw.poll_blocked(CallbackReader::Guard, context)).await
+        poll_fn(|context| self.raw.poll_blocked(context)).await
     }
 
     /// Returns [`Guard::blocked`] as a stream.
     pub fn callbacks(&mut self) -> Callbacks<'_> {
         Callbacks { guard: self }
-    }
-
-    /// Calls `call` with the requested mode whenever this lock blocks another request, until the lock is gone. The
-    /// closure replaces [`Guard::blocked`].
-    ///
-    /// Calls run one at a time on a task of the current runtime, and must not block. To release the lock, signal the
-    /// owner of the guard. A panic is logged, and the next callback calls the closure again.
-    ///
-    /// # Panics
-    /// Outside of a tokio runtime, or when it is called a second time.
-    ///
-    /// # Example
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let server = dlm_server::embedded::Server::start(([127, 0, 0, 1], 0).into()).await?;
-    /// # let servers = dlm_locks::Servers::parse(&server.addr().to_string())?;
-    /// # let name = "example".to_owned();
-    /// # let client = dlm_locks::Client::connect(dlm_locks::ConnectOptions { servers, name }).await?;
-    /// # let lockspace = client.lockspace("jobs").await?;
-    /// use dlm_locks::Mode;
-    ///
-    /// let mut guard = lockspace.lock("nightly", Mode::Ex).await?;
-    /// let (wanted, mut wants) = tokio::sync::mpsc::unbounded_channel();
-    /// guard.on_blocked(move |mode| wanted.send(mode).unwrap_or_default());
-    ///
-    /// let other = lockspace.clone();
-    /// let waits = tokio::spawn(async move { other.lock("nightly", Mode::Pr).await });
-    /// assert_eq!(wants.recv().await, Some(Mode::Pr));
-    /// drop(guard);
-    /// waits.await??;
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn on_blocked(&mut self, mut call: impl FnMut(Mode) + Send + 'static) {
-        let first = !std::mem::replace(&mut self.has_closure, true);
-        assert!(first, "a lock has one closure for its callbacks");
-        let raw = Arc::clone(&self.raw);
-        tokio::spawn(async move {
-            let next = || poll_fn(|context| raw.poll_blocked(CallbackReader::Closure, context));
-            while let Some(mode) = next().await {
-                if catch_unwind(AssertUnwindSafe(|| call(mode))).is_err() {
-                    tracing::error!(target: "dlm_client::guard", %mode, "the closure for a lock's callbacks panicked; the lock stays held");
-                }
-            }
-        });
     }
 }
 
@@ -392,6 +342,6 @@ impl Stream for Callbacks<'_> {
     type Item = Mode;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Mode>> {
-        self.guard.raw.poll_blocked(CallbackReader::Guard, context)
+        self.guard.raw.poll_blocked(context)
     }
 }

@@ -60,14 +60,6 @@ pub(crate) struct RawLock {
     state: Mutex<RawState>,
 }
 
-#[derive(Clone, Copy)]
-pub(crate) enum CallbackReader {
-    /// `Guard::blocked` or `Guard::callbacks`.
-    Guard,
-    /// The task of `Guard::on_blocked`.
-    Closure,
-}
-
 struct RawState {
     /// Changes to the orphan's id if the request adopts one.
     lock: LockId,
@@ -84,8 +76,8 @@ struct RawState {
     answer: Option<oneshot::Sender<Status>>,
     /// Unread blocking callbacks, at most one per mode.
     blocked: BTreeSet<Mode>,
-    /// One for each [`CallbackReader`].
-    wakers: [Option<Waker>; 2],
+    /// Wakes the reader of the blocking callbacks.
+    waker: Option<Waker>,
 }
 
 /// The operation in progress.
@@ -108,7 +100,7 @@ impl RawState {
     }
 
     fn wake(&mut self) {
-        for waker in self.wakers.iter_mut().filter_map(Option::take) {
+        if let Some(waker) = self.waker.take() {
             waker.wake();
         }
     }
@@ -127,7 +119,7 @@ impl RawLock {
             lost: false,
             answer: None,
             blocked: BTreeSet::new(),
-            wakers: [None, None],
+            waker: None,
         });
         Self { state }
     }
@@ -223,11 +215,7 @@ impl RawLock {
         state.wake();
     }
 
-    pub(crate) fn poll_blocked(
-        &self,
-        reader: CallbackReader,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Mode>> {
+    pub(crate) fn poll_blocked(&self, context: &mut Context<'_>) -> Poll<Option<Mode>> {
         let mut state = self.state.lock();
         if state.lost || state.abandoned {
             return Poll::Ready(None);
@@ -235,7 +223,7 @@ impl RawLock {
         match state.blocked.pop_last() {
             Some(mode) => Poll::Ready(Some(mode)),
             None => {
-                state.wakers[reader as usize] = Some(context.waker().clone());
+                state.waker = Some(context.waker().clone());
                 Poll::Pending
             }
         }
