@@ -1,7 +1,7 @@
-//! The parts of a daemon on which all others build. The constructor of each higher part gets them as one argument, and
-//! keeps references to only those that the part uses.
+//! The parts of a daemon on which all others build. Each higher part gets them as one argument.
 
 use std::io;
+use std::ops::Deref;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -21,6 +21,12 @@ use super::tasks::Tasks;
 
 pub(super) struct Basics {
     pub(super) node: Node,
+    pub(super) parts: Parts,
+}
+
+/// What the largest higher parts keep, and dereference to. It lacks the node, which their jobs must not keep alive.
+#[derive(Clone)]
+pub(crate) struct Parts {
     pub(super) filesystem: Arc<Filesystem>,
     pub(super) options: Arc<MountOptions>,
     /// Whether other nodes can change the volume.
@@ -32,6 +38,14 @@ pub(super) struct Basics {
     pub(super) life: Arc<Life>,
     pub(super) counters: Arc<Counters>,
     pub(super) request_log: Arc<RequestLog>,
+}
+
+impl Deref for Basics {
+    type Target = Parts;
+
+    fn deref(&self) -> &Parts {
+        &self.parts
+    }
 }
 
 impl Basics {
@@ -72,8 +86,7 @@ impl Basics {
         let tasks = Arc::new(Tasks::new(&filesystem, previous.map(|it| &*it.tasks))?);
         let (connection, inodes) = (kernel.connection, kernel.inodes);
         let life = Life::new(node, options.may_rejoin, &connection, &inodes, &tasks);
-        Ok(Self {
-            node: node.clone(),
+        let parts = Parts {
             filesystem,
             options: Arc::new(options),
             is_shared,
@@ -84,7 +97,9 @@ impl Basics {
             life: Arc::new(life),
             counters: previous.map_or_else(Arc::default, |it| Arc::clone(&it.counters)),
             request_log: previous.map_or_else(Arc::default, |it| Arc::clone(&it.request_log)),
-        })
+        };
+        let node = node.clone();
+        Ok(Self { node, parts })
     }
 }
 

@@ -41,39 +41,24 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use fs_core::kernel_cache::Timing;
-use fs_node_filesystem::for_mount::{Aio, Buffer, Filesystem, Transfer, WriteKind};
+use fs_node_filesystem::for_mount::{Aio, Buffer, Transfer, WriteKind};
 use parking_lot::Mutex;
 
 use self::allowance::{Allowances, Room};
 use self::hole_counts::Holes;
 use self::pinned::Buffers;
 use self::size_readers::SizeReaders;
-use super::activity::counters::Counters;
-use super::activity::request_log::RequestLog;
-use super::basics::Basics;
+use super::basics::{Basics, Parts};
 use super::call::Call;
 use super::callers::caller::OwnThread;
-use super::connection::Connection;
-use super::connection::own_calls::OwnCalls;
-use super::inodes::{Inode, Inodes};
+use super::inodes::Inode;
 use super::kernels::Workarounds;
-use super::life::Life;
 use super::locks::FileLocks;
-use super::options::MountOptions;
 use super::reply::Reply;
 use super::tasks::{Spawn, Tasks};
 
 pub(crate) struct Contents {
-    filesystem: Arc<Filesystem>,
-    options: Arc<MountOptions>,
-    is_shared: bool,
-    connection: Arc<Connection>,
-    own_calls: Arc<OwnCalls>,
-    inodes: Arc<Inodes>,
-    tasks: Arc<Tasks>,
-    life: Arc<Life>,
-    counters: Arc<Counters>,
-    request_log: Arc<RequestLog>,
+    parts: Parts,
     workarounds: Arc<Workarounds>,
     locks: Arc<FileLocks>,
     /// File handles below this number were opened before the last rejoin.
@@ -88,6 +73,14 @@ pub(crate) struct Contents {
     has_write_backs: AtomicBool,
 }
 
+impl std::ops::Deref for Contents {
+    type Target = Parts;
+
+    fn deref(&self) -> &Parts {
+        &self.parts
+    }
+}
+
 impl Contents {
     pub(super) fn new(
         basics: &Basics,
@@ -99,16 +92,7 @@ impl Contents {
         let hold = basics.is_shared.then_some(basics.options.hold);
         let hold = u64::try_from(hold.unwrap_or_default().as_micros()).unwrap_or(u64::MAX);
         Self {
-            filesystem: Arc::clone(&basics.filesystem),
-            options: Arc::clone(&basics.options),
-            is_shared: basics.is_shared,
-            connection: Arc::clone(&basics.connection),
-            own_calls: Arc::clone(&basics.own_calls),
-            inodes: Arc::clone(&basics.inodes),
-            tasks: Arc::clone(&basics.tasks),
-            life: Arc::clone(&basics.life),
-            counters: Arc::clone(&basics.counters),
-            request_log: Arc::clone(&basics.request_log),
+            parts: basics.parts.clone(),
             workarounds: Arc::clone(workarounds),
             locks: Arc::clone(locks),
             first_handle,

@@ -22,38 +22,28 @@ mod victims;
 
 use std::sync::Arc;
 
-use fs_node_filesystem::for_mount::Filesystem;
-
 use self::state::{Dentries, Scans, Unlinked};
-use super::activity::counters::Counters;
-use super::activity::request_log::RequestLog;
-use super::basics::Basics;
+use super::basics::{Basics, Parts};
 use super::call::Calls;
-use super::connection::Connection;
-use super::connection::own_calls::OwnCalls;
 use super::contents::Contents;
-use super::inodes::Inodes;
-use super::life::Life;
-use super::options::MountOptions;
 use super::tasks::{Spawn, Tasks};
 
 pub(crate) struct NameWork {
-    filesystem: Arc<Filesystem>,
-    options: Arc<MountOptions>,
-    is_shared: bool,
-    connection: Arc<Connection>,
-    own_calls: Arc<OwnCalls>,
-    inodes: Arc<Inodes>,
-    tasks: Arc<Tasks>,
-    life: Arc<Life>,
-    counters: Arc<Counters>,
-    request_log: Arc<RequestLog>,
+    parts: Parts,
     calls: Arc<Calls>,
     contents: Arc<Contents>,
     /// The record of the kernel's dentries, which outlasts a rejoin.
     pub(super) dentries: Arc<Dentries>,
     scans: Scans,
     unlinked: Unlinked,
+}
+
+impl std::ops::Deref for NameWork {
+    type Target = Parts;
+
+    fn deref(&self) -> &Parts {
+        &self.parts
+    }
 }
 
 impl NameWork {
@@ -64,16 +54,7 @@ impl NameWork {
         dentries: Arc<Dentries>,
     ) -> Self {
         Self {
-            filesystem: Arc::clone(&basics.filesystem),
-            options: Arc::clone(&basics.options),
-            is_shared: basics.is_shared,
-            connection: Arc::clone(&basics.connection),
-            own_calls: Arc::clone(&basics.own_calls),
-            inodes: Arc::clone(&basics.inodes),
-            tasks: Arc::clone(&basics.tasks),
-            life: Arc::clone(&basics.life),
-            counters: Arc::clone(&basics.counters),
-            request_log: Arc::clone(&basics.request_log),
+            parts: basics.parts.clone(),
             calls: Arc::clone(calls),
             contents: Arc::clone(contents),
             dentries,

@@ -8,35 +8,29 @@ mod revocation;
 
 use std::sync::Arc;
 
-use fs_node_filesystem::for_mount::Filesystem;
-
-use super::activity::counters::Counters;
-use super::basics::Basics;
+use super::basics::{Basics, Parts};
 use super::call::Calls;
-use super::connection::Connection;
 use super::contents::Contents;
-use super::inodes::Inodes;
-use super::life::Life;
 use super::locks::FileLocks;
 use super::names::NameWork;
-use super::options::MountOptions;
 use super::replies::Replies;
 use super::tasks::{Spawn, Tasks};
 
 pub(crate) struct Supervisor {
-    filesystem: Arc<Filesystem>,
-    options: Arc<MountOptions>,
-    is_shared: bool,
-    connection: Arc<Connection>,
-    inodes: Arc<Inodes>,
-    tasks: Arc<Tasks>,
-    life: Arc<Life>,
-    counters: Arc<Counters>,
+    parts: Parts,
     calls: Arc<Calls>,
     locks: Arc<FileLocks>,
     contents: Arc<Contents>,
     names: Arc<NameWork>,
     replies: Arc<Replies>,
+}
+
+impl std::ops::Deref for Supervisor {
+    type Target = Parts;
+
+    fn deref(&self) -> &Parts {
+        &self.parts
+    }
 }
 
 impl Supervisor {
@@ -49,14 +43,7 @@ impl Supervisor {
         replies: &Arc<Replies>,
     ) -> Self {
         Self {
-            filesystem: Arc::clone(&basics.filesystem),
-            options: Arc::clone(&basics.options),
-            is_shared: basics.is_shared,
-            connection: Arc::clone(&basics.connection),
-            inodes: Arc::clone(&basics.inodes),
-            tasks: Arc::clone(&basics.tasks),
-            life: Arc::clone(&basics.life),
-            counters: Arc::clone(&basics.counters),
+            parts: basics.parts.clone(),
             calls: Arc::clone(calls),
             locks: Arc::clone(locks),
             contents: Arc::clone(contents),
