@@ -8,12 +8,9 @@ use std::time::Duration;
 
 use dlm_admin::inspect::{self, ServerStatus};
 use dlm_core::SessionId;
-use dlm_locks::{Client, ConnectOptions, HoldTime, Servers};
+use dlm_locks::{Client, ConnectOptions, Servers};
 use dlm_server::embedded::Server;
-use fs_node::{
-    CACHE_PAGES_DEFAULT, Mapping, Node, NodeConfig, OnWithdraw, Policy, Protection, QuotaMode,
-    Share, Task, UserBuf,
-};
+use fs_node::{Mapping, Node, NodeConfig, Policy, Protection, Share, Task, UserBuf};
 use glockwork_testing::needs::has;
 use glockwork_testing::programs::program;
 use glockwork_testing::server_settings;
@@ -119,17 +116,10 @@ impl Cluster {
     #[must_use]
     pub fn config(&self, name: &str, policy: Policy) -> NodeConfig {
         let mut config = NodeConfig {
-            name: name.to_owned(),
-            volume: self.volume(),
-            servers: self.servers(),
             lockspace: Some("test".to_owned()),
-            fenced: false,
             policy,
-            hold: HoldTime::default(),
-            cache_pages_max: CACHE_PAGES_DEFAULT,
-            quotas: QuotaMode::Off,
             allow_faults: true,
-            on_withdraw: OnWithdraw::default(),
+            ..NodeConfig::new(name, self.volume(), self.servers())
         };
         (self.configure)(&mut config);
         config

@@ -4,8 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{Seek, SeekFrom, Write};
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
 use fs_core::gfs2::disk::{Dinode, Geometry, SUPERBLOCK_OFFSET, StatfsChange, Superblock, Time};
@@ -16,6 +15,7 @@ use fs_core::gfs2::space::{Index, Space};
 use fs_core::gfs2::{Error, Image, Need, Progress, System, Transaction};
 use glockwork_testing::gfs2_utils;
 use glockwork_testing::needs::has_gfs2_utils;
+use tempfile::NamedTempFile;
 
 /// The initial time of a volume's clock, which advances by one second with each operation.
 const START_SECONDS: i64 = 1_700_000_000;
@@ -57,23 +57,8 @@ pub(crate) struct Volume {
     used: BTreeMap<QuotaId, i64>,
 }
 
-/// A temporary file, which is deleted on drop.
-pub(crate) struct Scratch(pub(crate) PathBuf);
-
-impl Scratch {
-    pub(crate) fn new() -> Self {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
-        let count = COUNT.fetch_add(1, Ordering::Relaxed);
-        let name = format!("volume-{}-{count}.img", std::process::id());
-        Self(Path::new(env!("CARGO_TARGET_TMPDIR")).join(name))
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        // The file may never have been created.
-        let _ = fs::remove_file(&self.0);
-    }
+pub(crate) fn scratch_file() -> NamedTempFile {
+    NamedTempFile::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a scratch file")
 }
 
 impl Volume {
@@ -240,25 +225,25 @@ impl Volume {
         used.retain(|_, blocks| *blocks != 0);
         assert_eq!(used, count(&self.image));
         if has_gfs2_utils() {
-            gfs2_utils::check(&self.save().0);
+            gfs2_utils::check(self.save().path());
         }
     }
 
     /// Lets `fsck.gfs2` repair a copy, and returns the result. Panics if it repairs nothing.
     pub(crate) fn repaired_by_fsck(&self) -> Self {
         let scratch = self.save();
-        let output = gfs2_utils::fsck(&scratch.0, "-y");
+        let output = gfs2_utils::fsck(scratch.path(), "-y");
         assert_eq!(
             output.status.code(),
             Some(1),
             "fsck.gfs2 mended nothing: {output:?}"
         );
-        Self::load(&scratch.0)
+        Self::load(scratch.path())
     }
 
-    fn save(&self) -> Scratch {
-        let scratch = Scratch::new();
-        let mut file = File::create(&scratch.0).expect("a scratch file");
+    fn save(&self) -> NamedTempFile {
+        let scratch = scratch_file();
+        let mut file = File::create(scratch.path()).expect("a scratch file");
         let bytes = self.superblock.geometry.block_bytes() as u64;
         file.set_len(self.image.length() * bytes).expect("length");
         let mut run: Vec<u8> = Vec::new();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use dlm_locks::internal::HoldRule;
 use dlm_locks::{ConnectError, DEFAULT_ENDPOINT, HoldTime, Servers, Tls};
 use fs_node::mount::MountOptions;
-use fs_node::{CACHE_PAGES_DEFAULT, NodeConfig, OnWithdraw, Policy, QuotaMode};
+use fs_node::{NodeConfig, QuotaMode};
 
 use crate::commands::cli::{MountArgs, NodeArgs, RunArgs, Switch, TlsArgs};
 use crate::commands::service::ServiceConfig;
@@ -56,17 +56,12 @@ pub(crate) fn mount_node(args: &MountArgs) -> NodeConfig {
 /// Builds the settings of a node without lock servers, which lives only as long as a command.
 pub(crate) fn lone_node(volume: &Path, quotas: QuotaMode) -> NodeConfig {
     NodeConfig {
-        name: "alone".into(),
-        volume: volume.into(),
-        servers: Servers::parse(DEFAULT_ENDPOINT).expect("the default is an address"),
-        lockspace: None,
-        fenced: false,
-        policy: Policy::Ordered,
-        hold: HoldTime::default(),
-        cache_pages_max: CACHE_PAGES_DEFAULT,
         quotas,
-        allow_faults: false,
-        on_withdraw: OnWithdraw::default(),
+        ..NodeConfig::new(
+            "alone",
+            volume,
+            Servers::parse(DEFAULT_ENDPOINT).expect("the default is an address"),
+        )
     }
 }
 

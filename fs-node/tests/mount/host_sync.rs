@@ -47,9 +47,15 @@ fn helper_of(mount: &Mounted) -> u32 {
 /// Returns the sync device as the helper's thread has opened it.
 fn device_of(mount: &Mounted) -> PathBuf {
     let threads = fs::read_dir(format!("/proc/{}/task", helper_of(mount))).unwrap();
-    let files = threads.flat_map(|it| fs::read_dir(it.unwrap().path().join("fd")).unwrap());
+    let files = threads
+        .flatten()
+        .flat_map(|it| fs::read_dir(it.path().join("fd")));
     let is_device = |it: &PathBuf| it.metadata().is_ok_and(|it| it.rdev() >> 8 & 0xfff == 7);
-    let device = files.map(|it| it.unwrap().path()).find(is_device);
+    let device = files
+        .flatten()
+        .flatten()
+        .map(|it| it.path())
+        .find(is_device);
     device.expect("a loop device")
 }
 

@@ -10,8 +10,8 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Mutex;
 use std::{io, thread};
 
-use dlm_locks::{HoldTime, Servers};
-use fs_node::{CACHE_PAGES_DEFAULT, NodeConfig, OnWithdraw, Policy, QuotaMode};
+use dlm_locks::Servers;
+use fs_node::NodeConfig;
 use glockwork_testing::child::Killed;
 use glockwork_testing::gfs2_utils::{mentions_progress, without_sync};
 use glockwork_testing::lease_faults::LeaseFaults;
@@ -180,19 +180,7 @@ impl Stage {
 
     /// Returns the settings for a node that runs in the test's own process.
     pub(crate) fn node_config(&self, name: &str) -> NodeConfig {
-        NodeConfig {
-            name: name.into(),
-            volume: self.volume.clone(),
-            servers: self.servers(),
-            lockspace: None,
-            fenced: false,
-            policy: Policy::Ordered,
-            hold: HoldTime::default(),
-            cache_pages_max: CACHE_PAGES_DEFAULT,
-            quotas: QuotaMode::Off,
-            allow_faults: false,
-            on_withdraw: OnWithdraw::default(),
-        }
+        NodeConfig::new(name, self.volume.clone(), self.servers())
     }
 
     /// Moves the volume to a tmpfs of its own, on which it takes only the space that it has written.

@@ -111,11 +111,7 @@ fn correct(
     // start to count once the first entry is erased.
     for node in &pending {
         for some in node.duplicates().chunks(Pending::ERASED_MAX) {
-            let space = Space {
-                index: device.index(),
-                held: &[],
-                is_pending: &|_| false,
-            };
+            let space = Space::new(device.index(), &[]);
             let mut transaction = Transaction::new(device, space, now());
             node.erase(&mut transaction, some).map_err(failed)?;
             commit(transaction.finish())?;
@@ -139,11 +135,7 @@ fn correct_some<'a>(
     rest: &mut impl Iterator<Item = (&'a QuotaId, &'a Quota)>,
 ) -> Result<Changes, Error> {
     let groups: Vec<usize> = (0..device.index().groups().len()).collect();
-    let space = Space {
-        index: device.index(),
-        held: &groups,
-        is_pending: &|_| false,
-    };
+    let space = Space::new(device.index(), &groups);
     let mut transaction = Transaction::new(device, space, now());
     for (&id, quota) in rest {
         let mut is_settled = true;

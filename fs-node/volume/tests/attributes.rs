@@ -41,11 +41,7 @@ fn compare(
         ..kernels.clone()
     };
     let held: Vec<usize> = (0..device.index().groups().len()).collect();
-    let space = Space {
-        index: device.index(),
-        held: &held,
-        is_pending: &|_| false,
-    };
+    let space = Space::new(device.index(), &held);
     let mut tx = Transaction::new(device, space, Time::default());
     steps(&mut tx, &mut ours, &kernels);
     assert_eq!(layout(&tx, &ours), layout(&tx, &kernels), "{path}");

@@ -35,11 +35,7 @@ impl Volume {
 
     fn run<T>(&mut self, work: impl FnOnce(&mut Transaction<'_>) -> Result<T, Error>) -> T {
         let held: Vec<usize> = (0..self.image.index.groups().len()).collect();
-        let space = Space {
-            index: &self.image.index,
-            held: &held,
-            is_pending: &|_| false,
-        };
+        let space = Space::new(&self.image.index, &held);
         let mut tx = Transaction::new(&self.image, space, Time::default());
         let done = work(&mut tx).expect("a sound file");
         let changes = tx.finish();

@@ -20,11 +20,12 @@ const SYNONYMS: [(&str, &str); 10] = [
 ];
 
 /// The crates that log in our programs.
-const CRATES: [&str; 15] = [
+const CRATES: [&str; 16] = [
     "dlm_client",
     "dlm_server",
     "dlm_server_lib",
     "fs_node",
+    "fs_node_filesystem",
     "glockwork_net",
     "glockwork_proto",
     "h2",

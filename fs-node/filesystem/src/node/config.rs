@@ -52,13 +52,33 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
+    /// Returns the default settings of a node.
+    pub fn new(name: impl Into<String>, volume: impl Into<PathBuf>, servers: Servers) -> Self {
+        Self {
+            name: name.into(),
+            volume: volume.into(),
+            servers,
+            lockspace: None,
+            fenced: false,
+            policy: Policy::Ordered,
+            hold: HoldTime::default(),
+            cache_pages_max: CACHE_PAGES_DEFAULT,
+            quotas: QuotaMode::Off,
+            allow_faults: false,
+            on_withdraw: OnWithdraw::default(),
+        }
+    }
+
     /// Returns the lockspace's name for the volume with this superblock.
     #[must_use]
     pub fn lockspace_of(&self, superblock: &Superblock) -> String {
-        let own = || match superblock.filesystem() {
-            "" => "glockwork".to_owned(),
-            name => name.to_owned(),
-        };
-        self.lockspace.clone().unwrap_or_else(own)
+        lockspace_name(self.lockspace.as_deref(), superblock)
     }
+}
+
+/// Returns the `named` lockspace, or else the one that the volume's nodes use by default.
+#[must_use]
+pub fn lockspace_name(named: Option<&str>, superblock: &Superblock) -> String {
+    let own = Some(superblock.filesystem()).filter(|name| !name.is_empty());
+    named.or(own).unwrap_or("glockwork").into()
 }

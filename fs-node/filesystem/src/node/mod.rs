@@ -46,7 +46,7 @@ use glockwork_volume::Usage;
 pub use crate::vfs::{GrowthError, OnWithdraw};
 pub use cancel::Cancel;
 pub use claim::{Claim, Presence};
-pub use config::{CACHE_PAGES_DEFAULT, NodeConfig, Sharing};
+pub use config::{CACHE_PAGES_DEFAULT, NodeConfig, Sharing, lockspace_name};
 pub use error::NodeError;
 pub use fence::Fence;
 pub use growth::{Grown, Growth};

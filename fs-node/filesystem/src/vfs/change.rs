@@ -359,11 +359,8 @@ impl<'a> Change<'a> {
         // Held until the journal has the changes, because all operations write the same few blocks.
         let mut pending = None;
         if let Some((all, used)) = counted {
-            let space = Space {
-                index: &volume.index(),
-                held: &[],
-                is_pending: &|_| false,
-            };
+            let index = volume.index();
+            let space = Space::new(&index, &[]);
             let mut transaction = Transaction::new(&**volume, space, now());
             let all = pending.insert(locked(all));
             let added = all.add(&mut transaction, used);

@@ -105,11 +105,8 @@ impl Filesystem {
         let _group = self.lock_glock(owner, index.glock(first), State::Ex, HolderFlags::empty())?;
         // The index may grow into the first new group. Only a node in doubt accepts pointers to blocks there.
         volume.doubt();
-        let space = Space {
-            index: &index,
-            held: &[first],
-            is_pending: &|_| false,
-        };
+        let held = [first];
+        let space = Space::new(&index, &held);
         let mut transaction = Transaction::new(volume, space, now());
         let added = new.add(&mut transaction, rindex);
         added.map_err(|error| self.log_damage(error))?;

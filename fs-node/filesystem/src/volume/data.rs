@@ -206,11 +206,8 @@ impl Volume {
         let Some(placed) = segments.into_iter().find(|segment| segment.at.is_some()) else {
             return Ok((Changes::default(), None));
         };
-        let space = Space {
-            index: &self.index(),
-            held: &[],
-            is_pending: &|_| false,
-        };
+        let index = self.index();
+        let space = Space::new(&index, &[]);
         let mut transaction = Transaction::new(self, space, super::now());
         let (from, to) = (placed.bytes.start, placed.bytes.end);
         let part = &data[(from - offset) as usize..(to - offset) as usize];

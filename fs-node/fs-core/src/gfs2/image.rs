@@ -85,11 +85,7 @@ impl Image {
         operation: impl FnOnce(&mut Transaction<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let held: Vec<usize> = (0..self.index.groups().len()).collect();
-        let space = Space {
-            index: &self.index,
-            held: &held,
-            is_pending: &|_| false,
-        };
+        let space = Space::new(&self.index, &held);
         let mut transaction = Transaction::new(self, space, now);
         let done = operation(&mut transaction)?;
         let changes = transaction.finish();

@@ -87,11 +87,8 @@ fn build_journal(volume: &mut Volume) -> u64 {
 /// Cuts the power while the blocks that add `journal` to the system directories are written in place, and returns the
 /// counts of journals that a replay would find.
 fn counts_after_cuts(volume: &Volume, journal: u64) -> Vec<usize> {
-    let space = Space {
-        index: &volume.image.index,
-        held: &volume.groups(),
-        is_pending: &|_| false,
-    };
+    let held = volume.groups();
+    let space = Space::new(&volume.image.index, &held);
     let mut tx = Transaction::new(&volume.image, space, Time::default());
     let master = volume.superblock.master.address;
     add::publish(&mut tx, master, &volume.system, journal).unwrap();

@@ -16,21 +16,21 @@ use glockwork_testing::effort::is_long;
 use glockwork_testing::gfs2_utils;
 use glockwork_testing::needs::has_gfs2_utils;
 
-use crate::volume::{Scratch, Volume};
+use crate::volume::{Volume, scratch_file};
 
 /// A volume in a temporary file, which is deleted on drop.
 struct Reference {
     file: File,
-    scratch: Scratch,
+    scratch: tempfile::NamedTempFile,
     superblock: Superblock,
 }
 
 impl Reference {
     /// Runs `mkfs.gfs2` with `arguments` on a file of `mib` MiB.
     fn make(mib: u64, arguments: &str) -> Self {
-        let scratch = Scratch::new();
-        gfs2_utils::mkfs(&scratch.0, mib, arguments);
-        let file = File::open(&scratch.0).expect("a volume");
+        let scratch = scratch_file();
+        gfs2_utils::mkfs(scratch.path(), mib, arguments);
+        let file = File::open(scratch.path()).expect("a volume");
         let mut head = [0; Superblock::BYTES];
         file.read_exact_at(&mut head, SUPERBLOCK_OFFSET)
             .expect("a superblock");
@@ -228,7 +228,7 @@ fn every_file_matches_mkfs_gfs2() {
         let layout = lay_out(&theirs.options(mib, arguments)).expect("a volume");
         let ours = Volume::new(layout.image(), layout.superblock().clone());
         ours.check();
-        let theirs = Volume::load(&theirs.scratch.0);
+        let theirs = Volume::load(theirs.scratch.path());
         assert_eq!(ours.image.index, theirs.image.index, "{arguments}");
         let (ours, theirs) = (files(&ours), files(&theirs));
         for ((path, ours), (theirs_path, theirs)) in ours.iter().zip(&theirs) {

@@ -195,11 +195,8 @@ impl Node {
     /// Publishes the node's statfs changes. The sum of the shared and the node's own counts stays the same.
     fn publish(&mut self) {
         let view = View(&self.log, &self.disk);
-        let space = Space {
-            index: &Index::default(),
-            held: &[],
-            is_pending: &|_| false,
-        };
+        let index = Index::default();
+        let space = Space::new(&index, &[]);
         let mut transaction = Transaction::new(&view, space, NOW);
         let (all, own) = (self.layout.shared_statfs, self.layout.node_statfs);
         let published = journal::publish_own(&mut transaction, all, own, self.log.local());
@@ -426,11 +423,8 @@ pub(crate) fn repair(
             if !head.is_clean() {
                 head = journal::recover(&disk, &replay, NOW, LogFlags::empty())?;
             }
-            let space = Space {
-                index: &Index::default(),
-                held: &[],
-                is_pending: &|_| false,
-            };
+            let index = Index::default();
+            let space = Space::new(&index, &[]);
             let mut transaction = Transaction::new(&disk, space, NOW);
             let own = journal.files.statfs;
             let change = journal::numbers(&disk, own)?;

@@ -11,9 +11,7 @@ use dlm_locks::internal::HoldRule;
 use fs_node_filesystem::gfs2::disk::{Geometry, Time};
 use fs_node_filesystem::gfs2::format::{Options, lay_out};
 use fs_node_filesystem::node::{Cancel, Fence};
-use fs_node_filesystem::{
-    CACHE_PAGES_DEFAULT, Node, NodeConfig, NodeError, OnWithdraw, Policy, QuotaMode,
-};
+use fs_node_filesystem::{Node, NodeConfig, NodeError};
 use glockwork_volume::{Access, Device, VolumeError};
 use tempfile::TempDir;
 
@@ -82,17 +80,12 @@ impl Volume {
 /// Returns the settings of a node of the demo or the benchmark.
 pub(crate) fn node_config(name: &str, volume: &Path, endpoint: &str) -> NodeConfig {
     NodeConfig {
-        name: name.into(),
-        volume: volume.into(),
-        servers: Servers::parse(endpoint).expect("the address of a server"),
-        lockspace: None,
-        fenced: false,
-        policy: Policy::Ordered,
         hold: HoldRule::Turns.time(None),
-        cache_pages_max: CACHE_PAGES_DEFAULT,
-        quotas: QuotaMode::Off,
-        allow_faults: false,
-        on_withdraw: OnWithdraw::default(),
+        ..NodeConfig::new(
+            name,
+            volume,
+            Servers::parse(endpoint).expect("the address of a server"),
+        )
     }
 }
 

@@ -230,10 +230,10 @@ fn lockspace_of(args: &FrozenArgs) -> anyhow::Result<String> {
         args.volume.display()
     );
     let device = Device::find(&args.volume, Access::Read)?;
-    let named = args.lockspace.as_deref();
-    Ok(named
-        .unwrap_or_else(|| device.superblock().filesystem())
-        .into())
+    Ok(fs_node::node::lockspace_name(
+        args.lockspace.as_deref(),
+        device.superblock(),
+    ))
 }
 
 impl Session {

@@ -71,11 +71,10 @@ impl UserQuery {
             None => Servers::parse(DEFAULT_ENDPOINT)?,
         };
         let superblock = device.superblock();
-        let lockspace = args.lockspace.as_deref();
         Ok(Some(Self {
             path: path.into(),
             servers: config::secure(servers, &args.tls)?,
-            lockspace: lockspace.unwrap_or_else(|| superblock.filesystem()).into(),
+            lockspace: fs_node::node::lockspace_name(args.lockspace.as_deref(), superblock),
             writer: writer_name(superblock),
             journals,
             runtime: session_runtime()?,

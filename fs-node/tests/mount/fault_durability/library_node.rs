@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 use std::process::{self, Stdio};
 use std::{env, fs, panic, thread};
 
-use dlm_locks::{HoldTime, Servers};
+use dlm_locks::Servers;
 use fs_node::gfs2::Error;
 use fs_node::gfs2::attribute::SetMode;
 use fs_node::gfs2::namespace::RenameMode;
-use fs_node::{AlignedBuf, CACHE_PAGES_DEFAULT, IoError, Node, NodeConfig, OnWithdraw, Policy};
+use fs_node::{AlignedBuf, IoError, Node, NodeConfig, OnWithdraw};
 use fs_node::{Mapping, Protection, QuotaMode, Share, Task, UserBuf};
 use glockwork_testing::child::Killed;
 use glockwork_testing::wait::until;
@@ -161,20 +161,12 @@ pub(super) fn serve_if_asked() {
         report(panic);
         process::exit(1);
     }));
-    let (name, volume, servers, socket): (_, _, String, PathBuf) =
+    let (name, volume, servers, socket): (String, PathBuf, String, PathBuf) =
         serde_json::from_str(&order).unwrap();
     let config = NodeConfig {
-        name,
-        volume,
-        servers: Servers::parse(&servers).unwrap(),
-        lockspace: None,
-        fenced: false,
-        policy: Policy::Ordered,
-        hold: HoldTime::default(),
-        cache_pages_max: CACHE_PAGES_DEFAULT,
         quotas: QuotaMode::Account,
-        allow_faults: false,
         on_withdraw: OnWithdraw::new(|why| panic!("the node withdraws: {why}")),
+        ..NodeConfig::new(name, volume, Servers::parse(&servers).unwrap())
     };
     let node = Node::start(config).unwrap();
     assert_eq!(

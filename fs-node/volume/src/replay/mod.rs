@@ -117,11 +117,8 @@ pub fn replay(device: &Device, now: Time) -> Result<Report, VolumeError> {
 
 /// Builds the changes that add each node's unpublished statfs changes to the volume's counts.
 fn publish(blocks: &dyn Blocks, system: &System, now: Time) -> Result<Changes, Error> {
-    let space = Space {
-        index: &Index::default(),
-        held: &[],
-        is_pending: &|_| false,
-    };
+    let index = Index::default();
+    let space = Space::new(&index, &[]);
     let mut transaction = Transaction::new(blocks, space, now);
     for files in &system.journals {
         let change = journal::numbers(&transaction, files.statfs)?;

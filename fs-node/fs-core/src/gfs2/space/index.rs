@@ -171,3 +171,15 @@ pub struct Space<'a> {
     /// durable.
     pub is_pending: &'a dyn Fn(u64) -> bool,
 }
+
+impl<'a> Space<'a> {
+    /// Allows every free block of the `held` groups.
+    #[must_use]
+    pub fn new(index: &'a Index, held: &'a [usize]) -> Self {
+        Self {
+            index,
+            held,
+            is_pending: &|_| false,
+        }
+    }
+}

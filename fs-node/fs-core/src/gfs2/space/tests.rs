@@ -255,11 +255,7 @@ proptest! {
 #[test]
 fn an_empty_group_is_one_run() {
     let image = volume();
-    let space = Space {
-        index: &image.index,
-        held: &[1],
-        is_pending: &|_| false,
-    };
+    let space = Space::new(&image.index, &[1]);
     let mut tx = Transaction::new(&image, space, Time::default());
     let start = image.index.groups()[1].data_start;
     let all = start..start + u64::from(DATA);
