@@ -65,7 +65,7 @@ impl Default for Plan {
 pub(crate) struct Stage {
     pub(crate) volume: PathBuf,
     plan: Plan,
-    leases: LeaseFaults,
+    pub(crate) leases: LeaseFaults,
     addresses: Vec<String>,
     servers: Mutex<Vec<Child>>,
     /// The disks that [`Self::device`] has not returned yet.

@@ -175,6 +175,11 @@ fn kill_nodes(stage: &Stage, deaths: usize, skips_syncs: bool) -> Vec<String> {
         for life in (1..=deaths + 1).filter(|_| thread == WRITERS) {
             let wanted = record.changes.load(SeqCst) + random.random_range(50..150);
             until("the nodes work", || {
+                nodes
+                    .lock()
+                    .unwrap()
+                    .iter_mut()
+                    .for_each(Process::assert_runs);
                 record.changes.load(SeqCst) >= wanted || !goes_on(false)
             });
             let is_last = life > deaths || !record.findings.lock().unwrap().is_empty();

@@ -80,6 +80,7 @@ impl Process {
         let _ = fs::remove_file(&socket);
         let order = serde_json::to_string(&(&name, &stage.volume, stage.endpoints(), &socket));
         let mut command = stage.command(env::current_exe().unwrap());
+        stage.leases.prepare_bidder(&mut command);
         command
             .args(["--exact", ENTRY, "--nocapture"])
             .env(VARIABLE, order.unwrap());
@@ -92,7 +93,7 @@ impl Process {
         }
     }
 
-    fn assert_runs(&mut self) {
+    pub(super) fn assert_runs(&mut self) {
         assert_eq!(self.child.0.try_wait().unwrap(), None, "{}", self.name);
     }
 
@@ -310,8 +311,9 @@ impl Server<'_> {
 
     fn write(&self, inode: u64, way: Way, at: u64, bytes: &[u8]) -> Result<(), IoError> {
         let mut buffer = AlignedBuf::new(bytes.len());
+        let buffer = &mut buffer[..bytes.len()];
         buffer.copy_from_slice(bytes);
-        let (task, buffers) = (&self.1, [UserBuf::of(&mut buffer)]);
+        let (task, buffers) = (&self.1, [UserBuf::of(buffer)]);
         let written = match way {
             Way::Buffered => task.write(inode, at, &buffers)?,
             Way::Direct => task.direct_write(inode, at, &buffers)?,
