@@ -405,3 +405,13 @@ fn freezes_kill_no_node_while_two_nodes_overwrite_one_file() {
     });
     stage.finish(mounts);
 }
+
+#[test]
+fn a_volume_without_a_lock_table_is_frozen_in_its_nodes_lockspace() {
+    let Some(stage) = Stage::small() else { return };
+    run(on_volume(&stage, &["mkfs", "-qO", "-p", "lock_nolock", "-J", "8"]).arg("64m"));
+    let one = stage.mount("one", &["--endpoints", &stage.endpoints()]);
+    let freezer = begin(&stage, "60");
+    assert_eq!(end(&stage, freezer).0, Some(0));
+    stage.finish([one]);
+}
