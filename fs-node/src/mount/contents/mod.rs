@@ -9,10 +9,12 @@
 //! | `direct.rs`, `submitted.rs`, `buffers.rs` | Serve I/O that bypasses the page cache. |
 //! | `holes.rs` | Makes sure that there is space for stores into mapped holes. |
 //! | `hole_counts.rs`, `pinned.rs`, `size_readers.rs` | Keep the state of `holes.rs`, `buffers.rs` and `placeholder.rs`. |
+//! | `batches.rs` | Lets the requests on one file share a slow step. |
 //! | `allowance.rs`, `spill.rs` | Limit the memory that I/O in flight may use. |
 
 pub(super) mod allowance;
 pub(super) mod attributes;
+mod batches;
 pub(super) mod buffers;
 pub(super) mod direct;
 mod extended;
@@ -45,6 +47,7 @@ use fs_node_filesystem::for_mount::{Aio, Buffer, Transfer, WriteKind};
 use parking_lot::Mutex;
 
 use self::allowance::{Allowances, Room};
+use self::batches::Batches;
 use self::hole_counts::Holes;
 use self::pinned::Buffers;
 use self::size_readers::SizeReaders;
@@ -67,6 +70,7 @@ pub(crate) struct Contents {
     buffers: Buffers,
     holes: Holes,
     size_readers: SizeReaders,
+    batches: Batches,
     allowances: Allowances,
     submitted: Queue,
     /// Whether a write-back has arrived since the changes made through mappings were last flushed.
@@ -103,6 +107,7 @@ impl Contents {
             buffers: Buffers::default(),
             holes: Holes::default(),
             size_readers: SizeReaders::default(),
+            batches: Batches::default(),
             allowances: Allowances::new(),
             submitted: Queue::default(),
             has_write_backs: AtomicBool::new(false),

@@ -20,10 +20,10 @@ use std::time::{Duration, Instant};
 use fs_core::mounted_file::Input;
 
 use super::Contents;
+use super::batches::SharedStep;
 use crate::mount::call::Call;
 use crate::mount::inodes::{Inode, InodeState};
 use crate::mount::reply::Reply;
-use crate::mount::tasks::Spawn;
 
 const CACHED_GRACE: Duration = Duration::from_millis(1);
 
@@ -69,11 +69,7 @@ impl Contents {
         if !self.is_shared || !inode.state().file.needs_placeholder() {
             return then();
         }
-        self.spawn_apart(move |contents, _| {
-            contents.connection.kernel().drop_attributes(inode.number);
-            contents.set_placeholder(&inode, true);
-            then();
-        });
+        self.after_step(inode, SharedStep::SetPlaceholder, then);
     }
 
     /// Sets the placeholder if the file is open only for reading, and the node is without its glock or is giving it up.

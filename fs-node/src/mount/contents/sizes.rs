@@ -25,6 +25,7 @@ use fs_core::kernel_size::{self as size, Attributes};
 use fs_core::mounted_file::{CallEnd, Input, Request, Seen, Use};
 
 use super::Contents;
+use super::batches::SharedStep;
 use super::jobs::Job;
 use crate::mount::call::Call;
 use crate::mount::callers::caller::{Caller, is_running};
@@ -182,20 +183,24 @@ impl Contents {
             if !inode.state().file.has_stale_sizes() {
                 return reply(result);
             }
-            contents.spawn_apart(move |contents, _| {
-                let (inum, since) = (inode.inum(), Instant::now());
-                let purpose = Purpose::AwaitWriter(contents.tasks.new_id());
-                let (own, ended) =
-                    (contents.own_calls).start(purpose, move |root| touch(root, inum));
-                while matches!(
-                    ended.recv_timeout(POLL_INTERVAL),
-                    Err(RecvTimeoutError::Timeout)
-                ) && !own.is_stuck(since)
-                    && since.elapsed() < ASLEEP_MAX
-                {}
-                reply(result);
-            });
+            contents.after_step(inode, SharedStep::PassInodeLock, || reply(result));
         })
+    }
+
+    /// Takes and releases the kernel's lock on a file that has stale sizes, unless the lock is taken.
+    pub(super) fn pass_inode_lock(&self, inode: &Inode) {
+        if !inode.state().file.has_stale_sizes() {
+            return;
+        }
+        let (inum, since) = (inode.inum(), Instant::now());
+        let purpose = Purpose::AwaitWriter(self.tasks.new_id());
+        let (own, ended) = self.own_calls.start(purpose, move |root| touch(root, inum));
+        while matches!(
+            ended.recv_timeout(POLL_INTERVAL),
+            Err(RecvTimeoutError::Timeout)
+        ) && !own.is_stuck(since)
+            && since.elapsed() < ASLEEP_MAX
+        {}
     }
 
     /// Delays the reply to a file lock request until the kernel has the size that the lock's previous owner left. The
