@@ -36,6 +36,7 @@
 //! | A lifetime is counted from the thread's next request. If a lookup has no thread id, its result is not cached. | The kernel starts the lifetime when the thread applies the reply. The thread's next request proves that it has done so. |
 //! | If a stale dentry has been neither dropped nor expired after two lifetimes, the search fails. | Otherwise the search would either hang or let the kernel use the stale dentry. |
 //! | After this node has removed or renamed a cached name, a search waits until the kernel has applied the reply to that change. | Otherwise another node could see the change while local programs still see the old name. |
+//! | A rename that would move a stale dentry fails with `ESTALE`, so that the kernel repeats it. | Another node can replace the source after the rename's last search. A call that is past its own search would then find the source's old inode under the new name, which has never referred to that inode. |
 //! | A renamed dentry stays cached. However, a lookup is not cached if it finds an inode under a name from which this node has renamed the inode. | The kernel moves the dentry together with its lifetime. If a reply for the old name is applied late, the kernel gives that reply's lifetime to the moved dentry. |
 //!
 //! # Renames that race with another node
@@ -344,6 +345,20 @@ impl KernelNames {
         let mut doubts = self.doubts.range((inode, 0)..=(inode, u64::MAX));
         let other = doubts.find(|(_, find)| **find != Find::Under(hash(place)));
         other.map(|(&(_, directory), _)| directory)
+    }
+
+    /// Returns whether the kernel may have an unexpired dentry in `place` for another inode than `inode`, to which the
+    /// name refers on the volume. The driver must not let a rename move such a dentry.
+    #[must_use]
+    pub fn is_stale(&self, now: Tick, (directory, name): Place<'_>, inode: Option<u64>) -> bool {
+        let (Some(directory), Some(inode)) = (self.directories.get(&directory), inode) else {
+            return false;
+        };
+        let stale = directory.stale.iter().filter(|it| it.0 == name);
+        let cached = directory.cached.get(name).map(|it| it.address);
+        (stale.map(|it| it.1).chain(cached))
+            .filter(|it| *it != inode)
+            .any(|it| self.lifetimes.get(&it).is_some_and(|it| it.is_running(now)))
     }
 
     /// Lists the names of a directory that the kernel may use without a request.

@@ -11,6 +11,7 @@ use std::io::{self, ErrorKind};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::process::Stdio;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 use std::thread;
@@ -28,7 +29,7 @@ use crate::caller::Caller;
 use crate::programs::git;
 use crate::python::Python;
 use crate::site::{NO_HOLD, Site, on_two_mounts, on_two_mounts_with, together};
-use crate::stage::{Mounted, Stage, has_root, run};
+use crate::stage::{Mounted, Stage, has_root, run, thread_files};
 
 /// Replaces a file in the directory `written` over and over, while three threads use it in `read`.
 fn replace_under_readers(written: &Path, read: &Path) {
@@ -361,6 +362,40 @@ fn a_directory_that_the_other_node_moves_away_from_a_rename_or_rmdir_stays_usabl
     fs::rename(one.path("spare"), one.path("old")).unwrap();
     sys::mkdirat(&open, "child", Mode::RWXU).unwrap();
     drop(open);
+    stage.finish([one, other]);
+}
+
+/// The other node replaces a cached name after the kernel has sent a rename of it, while a thread waits to look up the
+/// new name. That name never refers to the replaced file.
+#[test]
+fn a_name_never_opens_a_file_that_it_has_not_had() {
+    let Some(stage) = Stage::small() else { return };
+    let [one, other] = stage.pair(&[]);
+    for (from, to) in [("here/old", "here/new"), ("left/old", "right/new")] {
+        // The link keeps the replaced file readable.
+        let make = format!("echo replaced >{from}; ln {from} {from}.link; echo fresh >{from}.next");
+        stage.sh(
+            &other.dir,
+            &format!("mkdir -p $(dirname {from} {to}); {make}"),
+        );
+        fs::metadata(one.path(from)).unwrap();
+        let stop = stage.stop_at(&one, &["before-rename"]);
+        thread::scope(|scope| {
+            scope.spawn(|| fs::rename(one.path(from), one.path(to)).unwrap());
+            stop.await_arrival();
+            let mut cat = stage.command("cat");
+            let cat = cat.arg(one.path(to)).stdout(Stdio::piped()).spawn();
+            let cat = cat.unwrap();
+            until("the lookup waits for the directory's lock", || {
+                thread_files(cat.id(), "stat").any(|it| it.contains(") D "))
+            });
+            stage.sh(&other.dir, &format!("mv {from}.next {from}"));
+            drop(stop);
+            let seen = String::from_utf8(cat.wait_with_output().unwrap().stdout).unwrap();
+            assert!(["", "fresh\n"].contains(&&*seen), "{seen}");
+        });
+        assert_eq!(fs::read_to_string(one.path(to)).unwrap(), "fresh\n");
+    }
     stage.finish([one, other]);
 }
 

@@ -195,7 +195,7 @@ impl Task {
     ) -> Result<(), IoError> {
         let (from, to) = ((old, from.as_ref()), (new, to.as_ref(), None));
         let filesystem = self.filesystem();
-        let renamed = filesystem.rename(self.owner(), from, to, mode, None, &|_| ());
+        let renamed = filesystem.rename(self.owner(), from, to, mode, None, (&|_| true, &|_| ()));
         renamed.map(|moved| filesystem.free_later(moved.gone))
     }
 

@@ -43,6 +43,9 @@ pub struct Moved {
     pub gone: Option<Inum>,
 }
 
+/// A callback that gets the inodes of a rename's source and target.
+type OnInodes<'a, T> = &'a dyn Fn([Option<u64>; 2]) -> T;
+
 /// A node keeps a directory's glock from other nodes for at most one time slice (`Filesystem::directory_turn`) during a
 /// series of changes. After each change, it waits `1 / PAUSES_PER_TURN` of a time slice for the next change.
 const PAUSES_PER_TURN: u32 = 5;
@@ -286,9 +289,12 @@ impl Filesystem {
     }
 
     /// Renames `from` to `to`, each a directory and a name. If `whiteout` names a user and a group, leaves a whiteout
-    /// that they own under the old name, as [`namespace::rename_with_whiteout`] does. Calls `changed` with the names'
-    /// inodes before any other node can see the change. The caller must pass [`Moved::gone`] to [`Self::orphaned`].
-    /// Fails with [`Error::Exists`] if a `victim` is given and `to` does not refer to it.
+    /// that they own under the old name, as [`namespace::rename_with_whiteout`] does. The caller must pass
+    /// [`Moved::gone`] to [`Self::orphaned`].
+    ///
+    /// Calls `allows` with the names' inodes just before the change, and `changed` just after it, both under the glocks.
+    /// Fails with [`Error::NotFound`] if `allows` returns false, and with [`Error::Exists`] if a `victim` is given and
+    /// `to` does not refer to it.
     pub fn rename(
         &self,
         owner: Owner,
@@ -296,7 +302,7 @@ impl Filesystem {
         (new, to, victim): (u64, &[u8], Option<u64>),
         mode: RenameMode,
         whiteout: Option<(u32, u32)>,
-        changed: &dyn Fn([Option<u64>; 2]),
+        (allows, changed): (OnInodes<'_, bool>, OnInodes<'_, ()>),
     ) -> Result<Moved, IoError> {
         let _inside = self.volume.barriers().removals.enter();
         let (moved, scopes) = self.gather(owner, |gathering| {
@@ -332,6 +338,9 @@ impl Filesystem {
             }
             self.check_victim(owner, (new, to, inode.and(victim)))?;
             let _children = hold_children(gathering, &found, &parents)?;
+            if !allows([inode, target]) {
+                return Err(Error::NotFound.into());
+            }
             let dentry = |directory, name, inode| Dentry {
                 directory,
                 name,

@@ -4,6 +4,7 @@
 //! inode, a lookup may get an *alias inode*, which has the inode's attributes under a single-use number, so that the
 //! kernel treats it as a different inode. `moved.rs` explains why. A *pin* prevents all nodes from freeing an inode.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use fs_core::gfs2::limits::NAME_BYTES_MAX;
 use fs_core::gfs2::namespace::{New, RenameMode};
 use fs_core::mounted_file;
 use fs_core::{kernel_names, kernel_places};
-use fs_node_filesystem::for_mount::CachedInode;
+use fs_node_filesystem::for_mount::{CachedInode, stop_point};
 
 use super::NameWork;
 use super::lookup_reply::{CACHED, Entry};
@@ -254,6 +255,7 @@ impl NameWork {
         to: (u64, &[u8]),
         (mode, whiteout): (RenameMode, Option<(u32, u32)>),
     ) -> Result<(), Errno> {
+        stop_point("before-rename");
         let target = call.for_inode(to.0)?;
         let is_synchronous = to.0 != call.inode.number && target.has_sync_flag()?;
         let pin = target.pin()?;
@@ -269,11 +271,24 @@ impl NameWork {
             };
             self.note_changed(renamed, [inode, other]);
         };
+        let is_stale = Cell::new(false);
+        let allows = |[inode, other]: [Option<u64>; 2]| {
+            let (names, now) = (self.dentries(), self.tasks.now());
+            is_stale.set(
+                names.is_stale(now, (call.inode.number, from), inode)
+                    || mode == RenameMode::Exchange && names.is_stale(now, to, other),
+            );
+            !is_stale.get()
+        };
         let replaced = (mode == RenameMode::Replace).then_some(to.1);
         let moved = self.spare_moved_directory(&target, replaced, |victim| {
             let to = (to.0, to.1, victim);
-            call.change(|fs, owner, old| fs.rename(owner, (old, from), to, mode, whiteout, &note))
-        })?;
+            call.change(|fs, owner, old| {
+                fs.rename(owner, (old, from), to, mode, whiteout, (&allows, &note))
+            })
+        });
+        // After `ESTALE`, the kernel looks the names up again and repeats the rename.
+        let moved = moved.map_err(|errno| if is_stale.get() { ESTALE } else { errno })?;
         self.lost_last_name(moved.gone, to);
         target.note_named(to.1)?;
         match mode {

@@ -73,6 +73,8 @@ pub enum InjectedBug {
     CachesReturned,
     /// Lets the kernel keep a directory's attributes when this node changes a cached name.
     KeepsAttributes,
+    /// Carries out a rename although the kernel has cached another inode for its source.
+    MovesStaleEntry,
 }
 
 /// The programs of two nodes, and the settings for one run of the model checker.
@@ -583,6 +585,13 @@ impl Cluster {
             self.stored[usize::from(from)],
             self.asker(id),
         );
+        let address = inode.map(|it| u64::from(it) + 2);
+        if to.is_some()
+            && self.injected_bug != Some(InjectedBug::MovesStaleEntry)
+            && (self.nodes[node].machine).is_stale(NOW, place(from), address)
+        {
+            return self.threads[id].fail();
+        }
         let is_done = inode.is_some();
         self.threads[id].then(&[Step::ApplyChange { to, is_done }]);
         let Some(inode) = inode else { return };

@@ -177,6 +177,17 @@ fn a_lookup_that_a_rename_overtakes_gets_no_lifetime() {
     assert_found(scene, InjectedBug::CachesReturned, Fault::StaleName);
 }
 
+/// Node 1 replaces `A` after node 0's rename has found it in the cache. The kernel would move the dentry of the replaced
+/// file, while the volume gives the new name to the other file.
+#[test]
+fn a_rename_moves_no_stale_dentry() {
+    for to in [C, X] {
+        let scene = scene(&[&[Rename(A, to)], &[Stat(to)]], &[Rename(B, A)]);
+        assert_clean(&scene);
+        assert_found(scene, InjectedBug::MovesStaleEntry, Fault::StaleName);
+    }
+}
+
 /// Once node 1 has seen node 0's change, no call that begins later on node 0 may find the old name.
 #[test]
 fn no_node_sees_a_change_while_its_own_kernel_shows_the_old_name() {
