@@ -16,12 +16,15 @@ from processes import expect, run, wait_for
 ADDRESS = "192.0.2.1"
 HOST = "compare"
 
+# The titles of the columns that compare Glockwork with the best of some peers.
+BEST, BEST_STRICT = "best peer", "best strict peer"
+
 
 class Peer:
     promise: str
     packages: dict[str, str] = {}
     is_shared = True
-    is_rival = False
+    rivalry: str | None = None
 
     def __init__(self, name: str, options: Options) -> None:
         self.name, self.options, self.home = name, options, options.work / name
@@ -219,28 +222,48 @@ class Gluster(Peer):
     promise = ("one brick; clients cache attributes and data for 1 s, and buffer writes, also O_DIRECT; "
                "fsync reaches the device")
     packages = {"glusterd": "glusterfs-server", "glusterfs": "glusterfs-client", "gluster": "glusterfs-cli"}
-    is_rival = True
+    rivalry = BEST
+    volume = "data"
+    features_off: list[str] = []
+    mount_flags: list[str] = []
 
-    def start(self) -> str:
+    def start_glusterd(self) -> None:
         # These paths are compiled in. The mounts exist only in the namespace.
         for path in "/var/lib/glusterd", "/var/log/glusterfs":
             run("mount", "-t", "tmpfs", "none", path)
         self.spawn("glusterd", "--no-daemon", "--xlator-option", "management.base-port=25200",
                    "--xlator-option", "management.max-port=25299")
         wait_for(lambda: subprocess.run(["gluster", "volume", "list"], capture_output=True).returncode == 0, "glusterd")
-        run("gluster", "--mode=script", "volume", "create", "data", f"{HOST}:{self.store}", "force")
-        run("gluster", "--mode=script", "volume", "start", "data")
+
+    def start(self) -> str:
+        # One glusterd serves the volumes of all variants.
+        if not os.path.ismount("/var/lib/glusterd"):
+            self.start_glusterd()
+        manage = "gluster", "--mode=script", "volume"
+        run(*manage, "create", self.volume, f"{HOST}:{self.store}", "force")
+        for feature in self.features_off:
+            run(*manage, "set", self.volume, f"performance.{feature}", "off")
+        run(*manage, "start", self.volume)
         for directory in self.a, self.b:
-            self.mount(directory, "glusterfs", "--no-daemon", f"--volfile-server={HOST}", "--volfile-id=data",
-                       directory)
+            self.mount(directory, "glusterfs", "--no-daemon", f"--volfile-server={HOST}",
+                       f"--volfile-id={self.volume}", *self.mount_flags, directory)
         return version("glusterfs-server")
+
+
+class GlusterStrict(Gluster):
+    promise = "one brick; clients cache no attributes or names, and buffer no writes; fsync reaches the device"
+    rivalry, volume = BEST_STRICT, "strict"
+    features_off = ["open-behind", "quick-read", "stat-prefetch", "write-behind"]
+    mount_flags = ["--entry-timeout=0", "--attribute-timeout=0"]
 
 
 class Moose(Peer):
     promise = ("one copy; clients cache attributes and listings for 1 s, and buffer writes; "
                "fsync does NOT reach the device; rm moves to a trash")
     packages = {"mfsmaster": "moosefs-master", "mfschunkserver": "moosefs-chunkserver", "mfsmount": "moosefs-client"}
-    is_rival = True
+    rivalry = BEST
+    # The master listens on this port and on the two below it, and the chunk server on the next.
+    port, more_options = 25321, ""
 
     def start(self) -> str:
         def server(program: str, **settings: str | int | Path) -> None:
@@ -257,22 +280,29 @@ class Moose(Peer):
         (self.home / "disks").write_text(f"{self.store}\n")
         (self.home / "empty").touch()
         server("mfsmaster", EXPORTS_FILENAME=self.home / "exports", TOPOLOGY_FILENAME=self.home / "empty",
-               MATOML_LISTEN_PORT=25319, MATOCS_LISTEN_PORT=25320, MATOCL_LISTEN_PORT=25321)
-        wait_for(lambda: listens(25321), "mfsmaster")
-        server("mfschunkserver", HDD_CONF_FILENAME=self.home / "disks", MASTER_HOST=ADDRESS, MASTER_PORT=25320,
-               CSSERV_LISTEN_PORT=25322)
+               MATOML_LISTEN_PORT=self.port - 2, MATOCS_LISTEN_PORT=self.port - 1, MATOCL_LISTEN_PORT=self.port)
+        wait_for(lambda: listens(self.port), "mfsmaster")
+        server("mfschunkserver", HDD_CONF_FILENAME=self.home / "disks", MASTER_HOST=ADDRESS,
+               MASTER_PORT=self.port - 1, CSSERV_LISTEN_PORT=self.port + 1)
         for directory in self.a, self.b:
-            self.mount(directory, "mfsmount", "-f", "-c", self.home / "empty", "-H", ADDRESS, "-P", "25321",
-                       "-o", "mfsnice=0,mfsallowoomkiller", directory)
+            self.mount(directory, "mfsmount", "-f", "-c", self.home / "empty", "-H", ADDRESS, "-P", str(self.port),
+                       "-o", "mfsnice=0,mfsallowoomkiller" + self.more_options, directory)
         wait_for(lambda: os.statvfs(self.a).f_blocks, "chunk server")
         run("mfssetgoal", "1", self.a)
         return version("moosefs-master")
 
 
+class MooseStrict(Moose):
+    promise = ("one copy; clients cache no attributes, names or data, but buffer writes; "
+               "fsync does NOT reach the device; rm moves to a trash")
+    rivalry, port = BEST_STRICT, 25331
+    more_options = ",mfscachemode=NO,mfsattrcacheto=0,mfsdirentrycacheto=0,mfsxattrcacheto=0"
+
+
 PEERS: dict[str, type[Peer]] = {
     "ext4": Native, "glockwork": Glockwork, "glusterfs": Gluster, "moosefs": Moose, "fuse2fs": Fuse2fs,
     "glockwork-far": GlockworkFar, "glockwork-direct": GlockworkDirect, "before": Before, "before-far": BeforeFar,
-    "before-direct": BeforeDirect,
+    "before-direct": BeforeDirect, "glusterfs-strict": GlusterStrict, "moosefs-strict": MooseStrict,
 }
 
 

@@ -5,7 +5,9 @@ from __future__ import annotations
 from statistics import median
 from typing import TypedDict
 
-from works import ROWS, Counts, is_cost
+from peers import BEST, BEST_STRICT
+from timing import Counts
+from works import ROWS, is_cost
 
 
 class System(TypedDict):
@@ -39,7 +41,8 @@ class Report(TypedDict):
     seconds: int
 
 
-def summary(row: str, values: dict[str, list[float]], counts: dict[str, list[Counts]], rivals: list[str]) -> Row:
+def summary(row: str, values: dict[str, list[float]], counts: dict[str, list[Counts]],
+            rivals: dict[str, list[str]]) -> Row:
     """A ratio is the median of the rounds' own ratios. Above 1, Glockwork is better."""
     def ratio(name: str) -> float | None:
         pairs = list(zip(values.get("glockwork", []), values.get(name, [])))
@@ -47,11 +50,12 @@ def summary(row: str, values: dict[str, list[float]], counts: dict[str, list[Cou
         return median(ours / theirs for ours, theirs in pairs) if pairs and row != "stale" else None
 
     ratios = {name: ratio(name) for name in values if name != "glockwork"}
+    best = {title: min(filter(None, map(ratios.get, names)), default=None) for title, names in rivals.items()}
     return {
         "title": ROWS[row],
         "medians": {name: median(all) for name, all in values.items()},
         "rounds": values,
-        "ratios": {**ratios, "best peer": min(filter(None, map(ratios.get, rivals)), default=None)},
+        "ratios": {**ratios, **best},
         "each": {name: {key: round(median(one.get(key, 0) for one in all), 3) for key in sorted(set().union(*all))}
                  for name, all in counts.items() if any(all)},
     }
@@ -62,7 +66,8 @@ def show(report: Report, with_counts: bool) -> None:
         return "" if value is None else f"{value:,.0f}" if value >= 100 or not value else f"{value:.3g}"
 
     names = list(report["systems"])
-    others = [name for name in ["ext4", "best peer"] if any(row["ratios"].get(name) for row in report["rows"].values())]
+    others = [name for name in ["ext4", BEST, BEST_STRICT]
+              if any(row["ratios"].get(name) for row in report["rows"].values())]
     table = [["work", *names, *(f"× {name}" for name in others)]]
     for row in report["rows"].values():
         ratios = [f"{ratio:.2f}" if ratio and ratio >= 0.1 else f"{ratio:.2g}" if ratio else ""
@@ -74,6 +79,12 @@ def show(report: Report, with_counts: bool) -> None:
         print("|", " | ".join([first.ljust(widths[0]), *map(str.rjust, rest, widths[1:])]), "|")
     facts = ", ".join(f"{key} {value}" for key, value in {**report["settings"], **report["machine"]}.items())
     print(f"\n× is Glockwork's advantage: above 1 it is better. {facts}; took {report['seconds']} s.\n")
+    for name in others:
+        rates = sorted((it, key) for key, row in report["rows"].items()
+                       if not is_cost(key) and (it := row["ratios"].get(name)))
+        if rates:
+            print(f"- × {name}: the median of {len(rates)} rates is {median(it for it, _ in rates):.2f}, "
+                  f"{sum(it < 1 for it, _ in rates)} are below 1, and the lowest is {rates[0][0]:.2g} ({rates[0][1]})")
     for name, system in report["systems"].items():
         print(f"- {name} ({system['version']}): {system['promise']}")
     for key, row in report["rows"].items():

@@ -11,10 +11,13 @@ from collections import defaultdict
 from pathlib import Path
 
 from options import Options
-from peers import Native, Peer
+from peers import BEST, BEST_STRICT, Native, Peer
 from processes import Failed, now, run, say, together
 from report import Problem, Report, System, summary
-from works import ROWS, Counts, Works, make_archive
+from timing import Counts
+from works import ROWS, Works, make_archive
+
+SETTINGS = ["rounds", "files", "mib", "seconds", "hosts", "mount_options"]
 
 
 def settle(work: Path) -> None:
@@ -80,9 +83,9 @@ def compare(options: Options, peers: list[Peer]) -> Report:
                     counts[row][peer.name].append(each)
                 if problem:
                     problems.append({"system": peer.name, "work": group, "round": number + 1, "problem": problem})
-    rivals = [peer.name for peer in peers if peer.is_rival]
+    rivals = {title: [peer.name for peer in peers if peer.rivalry == title] for title in (BEST, BEST_STRICT)}
     return {
-        "settings": {key: getattr(options, key) for key in ["rounds", "files", "mib", "seconds", "mount_options"]},
+        "settings": {key: getattr(options, key) for key in SETTINGS},
         "machine": {"kernel": os.uname().release, "cores": os.cpu_count(), "load": round(os.getloadavg()[1], 1)},
         "systems": systems,
         "rows": {row: summary(row, values[row], counts[row], rivals) for row in ROWS if values[row]},

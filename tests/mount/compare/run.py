@@ -35,7 +35,8 @@ from works import Works
 
 
 def install(names: list[str]) -> None:
-    needed = {"fio": "fio", "ip": "iproute2", "fusermount3": "fuse3", "qemu-img": "qemu-utils"}
+    needed = {"fio": "fio", "ip": "iproute2", "fusermount3": "fuse3", "qemu-img": "qemu-utils", "git": "git",
+              "rsync": "rsync"}
     for name in names:
         needed.update(PEERS[name].packages)
     packages = sorted({package for program, package in needed.items() if not shutil.which(program)})

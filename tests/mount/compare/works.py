@@ -5,27 +5,21 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import io
-import json
 import os
 import random
 import sqlite3
 import tarfile
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
 from functools import cache, partial
 from pathlib import Path
 from statistics import median
-from typing import Any
 
+from everyday import EVERYDAY_ROWS, Everyday
 from options import Options
-from peers import Peer, uncache
+from peers import uncache
 from processes import expect, now, run, together, wait_for
-
-# One operation, which gets the number of those before it.
-Step = Callable[[int], None]
-# How often each kind of event happened for one operation.
-Counts = dict[str, float]
+from timing import Step
 
 ROWS = {
     "untar": "untar on A, files/s",
@@ -55,6 +49,7 @@ ROWS = {
     "sqlite": "A and B query one SQLite database, queries/s",
     "sqlite-wal": "... with a write-ahead log",
     "sqlite-ro": "... opened with `mode=ro`",
+    **EVERYDAY_ROWS,
     "stale": "stale answers on B after a change on A, % of probes",
 }
 
@@ -63,62 +58,10 @@ def is_cost(row: str) -> bool:
     return row.endswith("-ms") or row == "stale"
 
 
-class Works:
-    """Each group of works is a method. It runs in a new directory, which the two mounts see as `a` and `b`."""
+class Works(Everyday):
+    """Each group of works is a method."""
 
-    GROUPS = ["tree", "create", "maildir", "large", "image", "tail", "fcntl", "sqlite", "stale"]
-    operations: int
-
-    def __init__(self, peer: Peer, name: str) -> None:
-        self.peer, self.options = peer, peer.options
-        self.a, self.b = peer.a / name, peer.b / name
-        self.values: dict[str, float] = {}
-        self.counts: dict[str, Counts] = {}
-        self.a.mkdir()
-
-    @contextlib.contextmanager
-    def counted(self, row: str) -> Iterator[None]:
-        """Notes the mounts' counters for each operation. The block sets `operations`."""
-        before = self.peer.counters()
-        yield
-        change = {name: value - before.get(name, 0) for name, value in self.peer.counters().items()}
-        self.counts[row] = {name: value / max(self.operations, 1) for name, value in change.items() if value > 0}
-
-    def command(self, row: str, directory: Path, *command: str | Path) -> bytes:
-        with self.counted(row):
-            start = now()
-            output = run(*command, cwd=directory)
-            self.values[row] = self.options.files / (now() - start)
-            self.operations = self.options.files
-        return output
-
-    def repeat(self, row: str, *steps: Step, most: int = 10**9) -> None:
-        """Calls each step with 0, 1, 2 and so on, in a process of its own, for --seconds or `most` times."""
-        def loop(step: Step) -> tuple[int, float]:
-            time.sleep(max(0, start - now()))
-            count = 0
-            while not count or count < most and now() < start + self.options.seconds:
-                step(count)
-                count += 1
-            return count, now()
-
-        with self.counted(row):
-            start = now() + 0.05
-            counts, ends = zip(*together(*(partial(loop, step) for step in steps)))
-            self.operations = sum(counts)
-            self.values[row] = self.operations / (max(ends) - start)
-
-    def fio(self, row: str, options: str, *paths: tuple[Path, str]) -> list[dict[str, Any]]:
-        jobs = [word for path, extra in paths for word in ["--name=job", f"--filename={path}", *extra.split()]]
-        with self.counted(row):
-            report = run("fio", "--output-format=json", "--invalidate=0", "--fallocate=none", "--fadvise_hint=0",
-                         "--clocksource=clock_gettime", "--randrepeat=0", "--disk_util=0", "--thread",
-                         *options.split(), *jobs)
-            results = json.loads(report[report.index(b"{"):])["jobs"]
-            sides = [job[side] for job in results for side in ("read", "write")]
-            self.operations = sum(side["total_ios"] for side in sides)
-            self.values[row] = sum(side["iops"] for side in sides)
-        return sides
+    GROUPS = ["tree", "create", "maildir", "large", "image", "tail", "fcntl", "sqlite", *Everyday.GROUPS, "stale"]
 
     def tree(self) -> None:
         options = self.options
@@ -181,11 +124,10 @@ class Works:
     def image(self) -> None:
         """Does what a virtual machine's disk needs. Each file is emptied at once, so that the next has room."""
         path, mib = self.a / "image", self.options.mib
-        with open(path, "w") as file, self.counted("allocate"):
-            start, self.operations = now(), mib
+        with open(path, "w") as file, self.timed("allocate"):
+            self.operations = mib
             os.posix_fallocate(file.fileno(), 0, mib << 20)
             os.fsync(file)
-            self.values["allocate"] = mib / (now() - start)
         direct = f"--direct=1 --ioengine=libaio --iodepth=16 --runtime={int(self.options.seconds * 1000)}ms"
         for size in "4k", "64k":
             for length in 0, mib << 20:
@@ -193,11 +135,10 @@ class Works:
             self.fio(f"thin-{size}", f"{direct} --size={mib}m --rw=randwrite --bs={size}", (path, ""))
         os.truncate(path, 0)
         run("qemu-img", "create", "-f", "qcow2", path, f"{mib}M")
-        with self.counted("qcow2"):
-            start, self.operations = now(), min(mib << 8, 20_000)
+        with self.timed("qcow2"):
+            self.operations = min(mib << 8, 20_000)
             run("qemu-img", "bench", "-w", "-f", "qcow2", "-t", "none", "-i", "native", "-d", "16",
                 "-c", str(self.operations), path)
-            self.values["qcow2"] = self.operations / (now() - start)
         path.unlink()
 
     def tail(self) -> None:
