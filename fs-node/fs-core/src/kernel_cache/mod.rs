@@ -212,6 +212,8 @@ pub struct KernelCache {
     acquiring: Option<State>,
     is_recalled: bool,
     held_until: Tick,
+    /// By how many µs [`Self::suspend_hold`] has shortened the hold time.
+    hold_cut: u32,
     /// Until this time, the rest of a split append may follow.
     appending_until: Tick,
     /// Whether the driver keeps the loan for the rest of an append ([`Self::keep_for_append`]).
@@ -260,6 +262,7 @@ impl KernelCache {
             acquiring: None,
             is_recalled: false,
             held_until: Tick(0),
+            hold_cut: 0,
             appending_until: Tick(0),
             is_appending: false,
             next_pass: Tick(0),
@@ -377,6 +380,23 @@ impl KernelCache {
     pub(crate) fn shorten_hold(&mut self, now: Tick) {
         if self.loan == State::Sh {
             self.held_until = self.held_until.min(now.plus(self.timing.hold / 5));
+        }
+    }
+
+    /// Shortens the hold time to a fifth, counted from now, because the file's last handle has been closed. Call this
+    /// before the next step. A program that has finished with the file then hardly delays another node.
+    pub(crate) fn suspend_hold(&mut self, now: Tick) {
+        let until = self.held_until.min(now.plus(self.timing.hold / 5));
+        self.hold_cut = self.held_until.since(until).try_into().unwrap_or(u32::MAX);
+        self.held_until = until;
+    }
+
+    /// Undoes [`Self::suspend_hold`] because the file is being opened again, unless the recall has begun. So a program
+    /// that opens the file for each small change still gets the whole hold time.
+    pub(crate) fn resume_hold(&mut self, now: Tick) {
+        let cut = take(&mut self.hold_cut);
+        if !self.is_due_for_recall(now) {
+            self.held_until = self.held_until.plus(cut.into());
         }
     }
 
@@ -529,13 +549,13 @@ impl KernelCache {
         out.push(Output::Lend(state));
         self.loan = state;
         if !self.is_recalled {
-            self.held_until = now.plus(self.timing.hold);
+            (self.held_until, self.hold_cut) = (now.plus(self.timing.hold), 0);
         }
     }
 
     fn recall_now(&mut self) {
         self.is_recalled = self.loan != State::Un;
-        (self.held_until, self.appending_until) = (Tick(0), Tick(0));
+        (self.held_until, self.hold_cut, self.appending_until) = (Tick(0), 0, Tick(0));
     }
 
     fn fail(&mut self, which: impl Fn(Stage) -> bool, out: &mut Vec<Output>) {
@@ -770,7 +790,7 @@ impl KernelCache {
         if self.acquiring.is_none() {
             self.acquiring = Some(wanted);
             // The node's own request for EX recalls a loan in SH. That recall should not wait for the hold time to end.
-            self.held_until = Tick(0);
+            (self.held_until, self.hold_cut) = (Tick(0), 0);
             out.push(Output::Acquire(wanted));
         }
     }

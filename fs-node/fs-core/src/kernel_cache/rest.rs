@@ -10,6 +10,7 @@ use super::{KernelCache, Timing};
 pub(crate) struct Rest {
     pub(crate) loan: State,
     pub(crate) held_until: Tick,
+    hold_cut: u32,
     /// How many pages at the start of the file may be cached, and how many of them were read.
     filled: u32,
     read: u32,
@@ -32,6 +33,7 @@ impl KernelCache {
         Rest {
             loan: self.loan,
             held_until: self.held_until,
+            hold_cut: self.hold_cut,
             filled: end(&self.filled),
             read: end(&self.read_lately),
             had_invalidation: self.refilled.is_some(),
@@ -45,6 +47,7 @@ impl Rest {
     pub(crate) fn wake(self, timing: Timing) -> KernelCache {
         let mut cache = KernelCache::new(timing);
         (cache.loan, cache.held_until) = (self.loan, self.held_until);
+        cache.hold_cut = self.hold_cut;
         (cache.pause.is_on, cache.is_lost) = (self.is_paused, self.is_lost);
         cache.filled.add(0..self.filled.into());
         cache.read_lately.add(0..self.read.into());

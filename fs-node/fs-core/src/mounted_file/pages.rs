@@ -124,6 +124,7 @@ impl Step<'_> {
             self.step_size(size::Input::Unused);
         }
         self.file.handles += 1;
+        self.file.pages.resume_hold(self.now.time);
         match access {
             Access::Read => self.answer(id, Ok(())),
             _ if self.file.size.has_placeholder() => {
@@ -150,6 +151,8 @@ impl Step<'_> {
         file.handles = file.handles.saturating_sub(1);
         file.mappers = file.mappers.saturating_sub((access == Access::Map).into());
         if file.handles == 0 {
+            file.pages.suspend_hold(self.now.time);
+            self.wake_pages();
             self.step_size(size::Input::Unused);
         }
         if access != Access::Read {

@@ -361,3 +361,25 @@ fn only_a_file_without_writers_gets_a_placeholder() {
     assert!(out.contains(&Output::Call(kernel_size::Call::Locked)));
     assert!(!out.contains(&Output::Acquire(State::Ex)));
 }
+
+/// Each case lists what happens to an open file before another node asks for it, and how long that node then waits.
+#[test]
+fn a_closed_file_is_kept_from_other_nodes_only_briefly() {
+    let (close, hold) = (Input::Closed(Access::Map), NOW.page_timing.hold);
+    let open = arrived(2, Request::Open(Access::Read));
+    let cases: [(&[Input<'_>], u64); 5] = [
+        (&[Input::Recalled], hold),
+        (&[close.clone(), Input::Recalled], hold / 5),
+        (&[Input::Recalled, close.clone()], hold / 5),
+        (&[close.clone(), open.clone(), Input::Recalled], hold),
+        (&[open, close, Input::Recalled], hold),
+    ];
+    for (inputs, wait) in cases {
+        let timer = Output::ArmTimer(Timer::Pages, NOW.time.plus(wait));
+        let outputs = feed(&mut opened(0), inputs);
+        let last = outputs
+            .iter()
+            .rfind(|it| matches!(it, Output::ArmTimer(..)));
+        assert_eq!(last, Some(&timer), "{inputs:?}");
+    }
+}
