@@ -9,7 +9,7 @@
 //! | `direct.rs`, `submitted.rs`, `buffers.rs` | Serve I/O that bypasses the page cache. |
 //! | `holes.rs` | Makes sure that there is space for stores into mapped holes. |
 //! | `hole_counts.rs`, `pinned.rs`, `size_readers.rs` | Keep the state of `holes.rs`, `buffers.rs` and `placeholder.rs`. |
-//! | `batches.rs` | Lets the requests on one file share a slow step. |
+//! | `shared_steps.rs`, `batches.rs` | Let the requests on one file share a slow step. |
 //! | `allowance.rs`, `spill.rs` | Limit the memory that I/O in flight may use. |
 
 pub(super) mod allowance;
@@ -28,6 +28,7 @@ mod pages;
 mod pinned;
 mod placeholder;
 mod resizes;
+mod shared_steps;
 mod size_readers;
 mod sizes;
 mod spill;
