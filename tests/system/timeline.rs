@@ -89,7 +89,9 @@ async fn a_fault_that_begins_late_lasts_its_time_or_the_run_is_not_clean() {
         let run = played(servers, text, &["--seconds=4", slow]).await;
         assert!(time_of(&run, "release-store") - time_of(&run, "slow-store") >= 1_500_000);
         assert_eq!(run["verdict"]["clean"], true, "{}", run["verdict"]);
-        let verdict = &played(servers, text, &["--seconds=2", slow]).await["verdict"];
+        // This fault would end 4 s after the run. A busy host ends a run late, but not that late.
+        let (text, slow) = (text.replace("1500ms", "5500ms"), slow.replace("1.2", "4.5"));
+        let verdict = &played(servers, &text, &["--seconds=6", &slow]).await["verdict"];
         assert_eq!(verdict["clean"], false, "{verdict}");
     })
     .await;

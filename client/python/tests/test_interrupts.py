@@ -137,7 +137,11 @@ def test_no_interruption_leaks_a_lock_or_gives_it_two_holders(
                     assert error.args == ("interrupted",), f"seed {SEED}"
                     errors.append(error)
                     # The exception may have come from one of the loop's callbacks, and not from the task.
-                    if task and task.cancel():
+                    if task:
+                        task.cancel()
+                        # If the task had just ended, the callback that stops the loop is still queued. Let it run now.
+                        loop.stop()
+                        loop.run_forever()
                         loop.run_until_complete(asyncio.wait([task]))
         finally:
             is_over.set()

@@ -364,7 +364,7 @@ fn a_mount_with_syncfs_differs_only_in_its_type() {
     assert_eq!(line(&other).replace(",blksize=4096", ""), expected);
     let mut again = stage.mount_command("other", &stage.volume, &[]);
     fails(&mut again, 1, "already mounted");
-    run(stage.fs_node(&["requests"]).arg(&other.dir));
+    stage.await_request(&other, &[]);
     let open = File::open(&other.dir).unwrap();
     let users = run(stage.fs_node(&["ask-mount", "users"]).arg(&other.dir));
     assert!(users.lines().any(|id| id == std::process::id().to_string()));

@@ -68,6 +68,7 @@ fn a_follower_gets_each_request_with_its_program_path_and_result() {
     let Some(stage) = Stage::small() else { return };
     let meters = Meters::new();
     let one = meters.mount(&stage, 0, &[]);
+    one.await_log("is mounted on", 1);
     let mut follow = stage.fs_node(&["requests", "--follow", "one"]);
     let mut follower = Killed(
         follow
@@ -169,6 +170,7 @@ fn a_mount_names_a_freeze_and_leaves_out_what_is_too_much() {
 fn a_mount_turns_the_ninth_follower_away() {
     let Some(stage) = Stage::small() else { return };
     let one = stage.mount("one", &[]);
+    one.await_log("is mounted on", 1);
     let follow = || stage.fs_node(&["requests", "--follow", "one"]);
     let followers = [(); 8].map(|()| {
         let mut follower = Killed(follow().stderr(Stdio::piped()).spawn().unwrap());

@@ -348,8 +348,10 @@ impl Stage {
     pub(crate) fn await_request(&self, mount: &Mounted, words: &[&str]) -> String {
         let mut list = String::new();
         until(&format!("a request has {words:?}"), || {
-            list = run(self.fs_node(&["requests"]).arg(&mount.dir));
-            words.iter().all(|it| list.contains(it))
+            // The command fails until the daemon has finished mounting, which is after the mount has appeared.
+            let code;
+            (code, list) = outcome(self.fs_node(&["requests"]).arg(&mount.dir));
+            code == Some(0) && words.iter().all(|it| list.contains(it))
         });
         list
     }
