@@ -13,6 +13,7 @@ use glockwork_testing::programs::program;
 use glockwork_testing::wait::until;
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::injection::Injection;
 use crate::stage::{Device, Mounted, Plan, Stage, run};
 
 /// Each file's inode takes a separate write when the node gives up its glocks (its cached cluster locks).
@@ -65,7 +66,7 @@ impl Scene {
     }
 
     /// Delays each device write of the daemon as strace's `how` says.
-    fn slow_down(&self, how: &str) -> Killed {
+    fn slow_down(&self, how: &str) -> Injection {
         self.stage.inject(self.pid, "pwritev", how)
     }
 

@@ -36,6 +36,7 @@ mod growth;
 mod handles;
 mod host_sync;
 mod identity;
+mod injection;
 mod last_page;
 mod layers;
 mod lease;

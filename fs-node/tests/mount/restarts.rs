@@ -21,11 +21,12 @@ use glockwork_testing::net::free_address;
 use glockwork_testing::programs::program;
 use glockwork_testing::servers::LONG_LEASE_MS;
 use glockwork_testing::wait::until;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::Value;
 
+use crate::injection::Injection;
 use crate::pause::cut_off;
-use crate::stage::{Mounted, Plan, Stage, run, succeeds, thread_files};
+use crate::stage::{Mounted, Plan, Stage, run, succeeds};
 use crate::views::metric;
 
 const FENCED: &[&str] = &["--fenced"];
@@ -363,7 +364,7 @@ impl Remote {
     }
 
     /// Begins a write, lets strace treat it as `how` says, and returns strace and the writer.
-    fn disturb_write(&self, one: &Mounted, how: &str) -> (Killed, Killed) {
+    fn disturb_write(&self, one: &Mounted, how: &str) -> (Injection, Killed) {
         let strace = self.stage.inject(one.pid(), "pwritev", how);
         let writer = Killed(self.overwrite().spawn().unwrap());
         self.stage.await_trace("late");
@@ -377,7 +378,7 @@ impl Remote {
             let trace = self.stage.trace();
             trace.lines().filter(|line| line.contains("late")).count() > 1
         });
-        end_between_injections(strace, one.pid());
+        drop(strace);
         assert!(writer.0.wait().unwrap().success());
     }
 
@@ -419,25 +420,6 @@ impl Remote {
         self.stage.sh(&self.storage.dir, "fsck.gfs2 -n image");
         self.storage.unmount();
     }
-}
-
-/// Kills strace while it has changed no call of the process. It injects an error by giving the call the number -1 and
-/// replacing its result later, so a call that it leaves in between fails with `ENOSYS`.
-fn end_between_injections(strace: Killed, pid: u32) {
-    let signal = |signal| kill_process(Pid::from_child(&strace.0), signal).unwrap();
-    let has_call = |start: &str| thread_files(pid, "syscall").any(|it| it.starts_with(start));
-    until("strace is stopped between two injections", || {
-        signal(Signal::STOP);
-        until("strace and the process stand still", || {
-            let status = fs::read_to_string(format!("/proc/{}/status", strace.0.id())).unwrap();
-            status.contains("State:\tT") && !has_call("running")
-        });
-        let is_injecting = has_call("-1 ");
-        if is_injecting {
-            signal(Signal::CONT);
-        }
-        !is_injecting
-    });
 }
 
 #[test]

@@ -23,6 +23,8 @@ use glockwork_testing::wait::until;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
+use crate::injection::Injection;
+
 pub(crate) const LOCKSPACE: &str = "glockwork";
 
 /// A script that cleans up when its input closes or its time is over. It forces the unmounts, which frees tasks that
@@ -382,7 +384,7 @@ impl Stage {
 
     /// Makes each system call `call` of a process wait or fail as strace's `how` says, and logs it to the file `trace`.
     /// Dropping the result ends that.
-    pub(crate) fn inject(&self, pid: u32, call: &str, how: &str) -> Killed {
+    pub(crate) fn inject(&self, pid: u32, call: &str, how: &str) -> Injection {
         let mut strace = self.command("strace");
         strace.args(["-fqq", "-e", &format!("trace={call}")]);
         strace.args(["-p", &pid.to_string()]);
@@ -391,7 +393,11 @@ impl Stage {
         until("every thread is traced", || {
             thread_files(pid, "status").all(|it| !it.contains("TracerPid:\t0\n"))
         });
-        Killed(strace.expect("strace starts"))
+        Injection {
+            strace: Killed(strace.expect("strace starts")),
+            pid,
+            replaces_results: how.contains("error=") || how.contains("retval="),
+        }
     }
 
     /// Returns what [`Self::inject`] has logged so far.
