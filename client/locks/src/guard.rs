@@ -313,6 +313,12 @@ impl Guard {
     }
 }
 
+/// Converts a lock as [`Guard::convert`] does, and makes it the lock of another task.
+pub async fn hand_over(guard: &mut Guard, mode: Mode, owner: Owner) -> Result<(), LockError> {
+    guard.owner = owner;
+    guard.convert(mode).await
+}
+
 impl Drop for Guard {
     fn drop(&mut self) {
         if let Some(kind) = self.raw.abandon() {

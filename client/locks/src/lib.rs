@@ -103,6 +103,7 @@ pub mod internal {
     pub use crate::cluster_id::{check_cluster, check_server, cluster_id, survey};
     pub use crate::command::Report;
     pub use crate::endpoints::{only, transport, with_cluster_id};
+    pub use crate::guard::hand_over;
     pub use crate::joining::{Drawn, draw};
     pub use crate::line::Line;
     pub use crate::progress::report_replay_progress;

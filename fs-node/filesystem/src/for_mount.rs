@@ -3,8 +3,6 @@
 
 use std::sync::Arc;
 
-use dlm_locks::Lockspace;
-
 use crate::Node;
 pub use crate::advisory::{Caller, Change, HeldFile, HeldRanges, RangeLocks};
 pub use crate::budget::BUDGET;
@@ -29,9 +27,4 @@ pub fn filesystem_of(node: &Node) -> &Arc<Filesystem> {
 #[must_use]
 pub fn range_locks(node: &Node) -> &Arc<RangeLocks> {
     node.range_locks()
-}
-
-#[must_use]
-pub fn flock_lockspace(node: &Node) -> &Lockspace {
-    node.flock_lockspace()
 }

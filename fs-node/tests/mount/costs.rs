@@ -54,7 +54,7 @@ impl Meters {
 
     /// Runs `work`, and checks that it has raised each of a side's metrics by its bound at most.
     #[track_caller]
-    fn bound(&self, side: usize, bounds: &[(&str, u64)], work: impl FnOnce()) {
+    pub(crate) fn bound(&self, side: usize, bounds: &[(&str, u64)], work: impl FnOnce()) {
         let before = Vec::from_iter(bounds.iter().map(|(metric, _)| self.read(side, metric)));
         work();
         for (&(metric, most), before) in bounds.iter().zip(before) {

@@ -4,6 +4,7 @@
 //! a given answer, and `begins` and `ends` split a blocking call.
 
 pub(crate) mod directories;
+mod exclusive;
 mod program;
 
 use std::os::unix::fs::MetadataExt;

@@ -22,6 +22,8 @@ pub struct Caller<'a> {
     pub displaced: Option<&'a Notify>,
     /// Tells whether the owner may hold a byte-range lock in any file. If not, it cannot be part of a deadlock.
     pub may_hold: &'a (dyn Fn() -> bool + Sync),
+    /// Tells whether the node has the file's glock in EX, so that it may ask for an exclusive delegation.
+    pub has_glock: &'a (dyn Fn() -> bool + Sync),
     /// Whether a trylock waits until an unresponsive holder has reconnected or has been fenced.
     pub is_patient: bool,
 }

@@ -2,7 +2,7 @@
 //!
 //! The lock manager has no range locks. So a file's bytes are divided into a tree of ranges, the *blocks*, each with an
 //! ordinary lock. A *cover* is the set of block locks that an owner's ranges need. Under a *delegation*, this node has
-//! a shared lock on the whole file, and grants shared ranges without asking the lock manager.
+//! a lock on the whole file, and grants ranges without asking the lock manager.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,8 +12,11 @@ use dlm_locks::{Mode, Owner};
 use fs_core::ranges::{Access, Block, LockKind, Ranges, cover};
 
 use super::IfHeld;
+use super::blocks::Blocks;
 use super::caller::Caller;
-use super::ranges::{Asker, Blocks, Member, RangeLocks, Want, is_shared};
+use super::delegations::Family;
+use super::member::Member;
+use super::ranges::{Asker, RangeLocks, Want, is_shared};
 use crate::cache::CachedInode;
 use crate::error::IoError;
 
@@ -22,7 +25,7 @@ use crate::error::IoError;
 pub struct HeldRanges {
     ranges: Ranges,
     blocks: Blocks,
-    /// The owner's entry in a delegation (`ranges.rs`), which keeps the owner's guards meanwhile.
+    /// The owner's entry in a delegation (`member.rs`), which keeps the owner's guards meanwhile.
     member: Option<Member>,
     /// Keeps the file open, so that it is not freed while it has locks. `None` under a FUSE mount, which keeps it open.
     _inode: Option<Arc<CachedInode>>,
@@ -111,8 +114,8 @@ impl HeldRanges {
         })
     }
 
-    /// Makes a change. Uses a delegation if there is one and all locks are shared. Otherwise acquires the missing block
-    /// locks, then releases the needless ones. An error changes nothing, unless the session and all its locks are lost.
+    /// Makes a change. Uses a delegation if there is one that covers it. Otherwise acquires the missing block locks,
+    /// then releases the needless ones. An error changes nothing, unless the session and all its locks are lost.
     pub async fn apply(
         &mut self,
         locks: &Arc<RangeLocks>,
@@ -122,17 +125,20 @@ impl HeldRanges {
         if_held: IfHeld,
     ) -> Result<(), IoError> {
         // An unlock or a downgrade must fail with neither EINTR nor EAGAIN.
-        let asker = &locks.asker(inode, caller, !change.gives_up).await?;
+        let file = (inode, Family::Fcntl);
+        let asker = &locks.asker(file, caller, !change.gives_up).await?;
         let only_reads = [&self.blocks.cover, &change.cover]
             .iter()
             .all(|cover| cover.values().copied().all(is_shared));
-        if !only_reads {
-            locks.delegations.note_writer(inode);
-        } else if self.member.is_none() && !change.missing.is_empty() {
-            self.member = Member::join(asker, &mut self.blocks).await;
+        let kind = match only_reads {
+            true => LockKind::Shared,
+            false => LockKind::Exclusive,
+        };
+        if self.member.is_none() && !change.missing.is_empty() {
+            self.member = Member::join(locks, file, caller, &mut self.blocks, kind).await;
         }
-        if let Some(member) = self.member.as_ref().filter(|_| only_reads)
-            && member.change(asker, &change.cover).await?
+        if let Some(member) = &self.member
+            && member.change(asker, &change.cover, kind).await?
         {
             (self.ranges, self.blocks.cover) = (change.ranges, change.cover);
             return Ok(());
@@ -169,7 +175,12 @@ impl HeldRanges {
         caller: Caller<'_>,
         change: &Change,
     ) -> Result<bool, IoError> {
-        let asker = &locks.asker(inode, caller, true).await?;
+        if let Some(member) = &self.member
+            && member.is_alone().await
+        {
+            return Ok(true);
+        }
+        let asker = &locks.asker((inode, Family::Fcntl), caller, true).await?;
         self.leave_delegation(asker).await?;
         let _serialization = asker.serialize(Mode::Ex).await?;
         let refused = self.blocks.try_finally(asker, &change.missing).await;

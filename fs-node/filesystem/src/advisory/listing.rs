@@ -1,7 +1,7 @@
 //! Lists the cluster's fcntl(2) byte-range locks, to find a conflicting lock (`F_GETLK`) or a deadlock.
 //!
 //! The lock manager sees each range as locks on *blocks*, the nodes of a tree over the file's bytes. It does not see
-//! the shared ranges that a node grants itself under a *delegation*.
+//! the ranges that a node grants itself under a *delegation*.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -15,7 +15,8 @@ use fs_core::ranges::{self, Access, Claim, LockKind, covered, gives_up};
 use tokio::time::sleep;
 
 use super::caller::Caller;
-use super::ranges::{DELEGATE, RangeLocks, SERIALIZATION_SUFFIX, named_block};
+use super::delegations::Family;
+use super::ranges::{DELEGATE, RangeLocks, SERIALIZATION_SUFFIX, mode, named_block};
 use crate::error::IoError;
 
 /// How long an owner waits before its first deadlock check. Few waits last that long. The interval then doubles,
@@ -41,14 +42,17 @@ pub struct RangeLock {
 }
 
 impl RangeLocks {
-    /// Makes all nodes end their delegations of the file (`ranges.rs`), so that the lock manager sees all locks.
+    /// Makes all nodes end their delegations of the file (`member.rs`), so that the lock manager sees all locks that
+    /// conflict with a lock of `kind`.
     pub(crate) async fn end_delegations(
         self: &Arc<Self>,
         inode: u64,
         owner: Owner,
+        kind: LockKind,
     ) -> Result<(), IoError> {
-        let asker = self.asker(inode, self.task(owner), false).await?;
-        asker.serialize(Mode::Ex).await.map(drop)
+        let file = (inode, Family::Fcntl);
+        let asker = self.asker(file, self.task(owner), false).await?;
+        asker.serialize(mode(Access::whole(kind))).await.map(drop)
     }
 
     /// Finds the first lock of another owner that conflicts with the requested range. The search misses locks that a

@@ -5,10 +5,13 @@
 //! ordinary locks in a second lockspace (see [`fs_core::ranges`]). So range locks need no recovery of their own: a dead
 //! node loses them with all its other locks, after it is fenced.
 
+mod blocks;
 mod caller;
+mod delegations;
 mod flock;
 mod held;
 mod listing;
+mod member;
 mod ranges;
 mod whole;
 

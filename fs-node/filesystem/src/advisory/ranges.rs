@@ -1,10 +1,8 @@
 //! Implements a node's fcntl(2) byte-range locks with cluster locks in a lockspace of their own.
 //!
 //! The lock manager knows only names, not ranges. So a file's bytes are divided into a tree of nested intervals, called
-//! *blocks*, and a range is locked as a set of blocks. Under a *delegation*, a node has a shared lock on the whole file
-//! and grants shared ranges itself.
-//!
-//! # An owner's blocks
+//! *blocks*, and a range is locked as a set of blocks. Under a *delegation*, a node has a lock on the whole file and
+//! grants ranges itself (`member.rs`).
 //!
 //! Each block has a lock of its own. A *cover* is the set of blocks that an owner's ranges need ([`fs_core::ranges`]).
 //! A file's *serialization lock* keeps owners from seeing each other's unfinished attempts.
@@ -19,44 +17,23 @@
 //! or be fenced. That wait has a time limit.
 //!
 //! Requests overtake waiters (`NOORDER`), as in the kernel: only a granted lock blocks them.
-//!
-//! # Delegations
-//!
-//! A node grants a file's shared range locks locally, as long as no owner in the cluster needs an exclusive lock. The
-//! idea resembles a read delegation in NFS.
-//!
-//! Normally each range lock costs requests to the lock manager. A delegation avoids those requests. It consists of two
-//! ordinary locks in PR:
-//!
-//! - The root of the tree, which conflicts with every exclusive lock.
-//! - The file's serialization lock ([`Asker::serialize`]). A non-blocking request may fail only while it holds this
-//!   lock, so even a non-blocking request waits for the delegation to end.
-//!
-//! A delegation ends like this:
-//!
-//! 1. A program on another node requests an exclusive lock, and this node gets a blocking callback.
-//! 2. This node *publishes* its owners' locks: it takes the block locks that they have skipped.
-//! 3. Only then does this node release the delegation's two locks.
-//!
-//! So a request fails only if it conflicts with a real lock, and other nodes need not know about delegations.
 
-use std::collections::{BTreeMap, HashMap};
 use std::future::poll_fn;
 use std::mem::take;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::Arc;
 use std::task::Poll;
-use std::time::Duration;
 
 use dlm_locks::{Client, ClusterOptions, Guard, LockError, Lockspace, Mode, Owner, RequestFlags};
 use fs_core::ranges::{Access, Block};
 use tokio::runtime::Handle;
 use tokio::sync::{OnceCell, Semaphore, watch};
-use tokio::time::sleep;
 
 use super::IfHeld;
+use super::blocks::Blocks;
 use super::caller::{Caller, GRACE};
+use super::delegations::{Delegations, Family, File};
+use super::flock::glock_of;
 use crate::error::IoError;
-use crate::locked;
 
 /// A trylock that ignores waiters.
 pub(super) const TRY: RequestFlags = RequestFlags::NOQUEUE.union(RequestFlags::NOORDER);
@@ -73,10 +50,12 @@ const RANGE_OPERATIONS_MAX: usize = 4096;
 /// same name.
 pub(super) const SERIALIZATION_SUFFIX: &str = " door";
 
-/// The node's side of all locks on ranges.
+/// The node's side of all locks on ranges, and of a mount's flock(2) locks.
 pub struct RangeLocks {
     pub(super) client: Client,
-    /// The lockspace's name.
+    /// The volume's lockspace, which has the flock(2) locks.
+    volume: Lockspace,
+    /// The name of the lockspace for ranges.
     pub(super) name: String,
     options: ClusterOptions,
     opened: OnceCell<Lockspace>,
@@ -92,7 +71,7 @@ pub struct RangeLocks {
 pub(super) struct Asker<'a> {
     pub(super) locks: &'a Arc<RangeLocks>,
     pub(super) lockspace: &'a Lockspace,
-    pub(super) inode: u64,
+    pub(super) file: File,
     pub(super) caller: Caller<'a>,
     /// Whether its waits can be interrupted.
     pub(super) interruptible: bool,
@@ -100,10 +79,11 @@ pub(super) struct Asker<'a> {
 
 impl RangeLocks {
     /// Derives the lockspace from the name and the `fenced` option of the volume's lockspace.
-    pub(crate) fn new(client: &Client, volume: &str, fenced: bool, runtime: &Handle) -> Self {
+    pub(crate) fn new(volume: &Lockspace, fenced: bool, runtime: &Handle) -> Self {
         Self {
-            client: client.clone(),
-            name: format!("{volume}.ranges"),
+            client: volume.client().clone(),
+            volume: volume.clone(),
+            name: format!("{}.ranges", volume.name()),
             // These locks need not wait for a journal's replay, because the glocks that protect the data already wait
             // for it.
             options: ClusterOptions {
@@ -131,25 +111,49 @@ impl RangeLocks {
             interrupted: &self.interrupted,
             displaced: None,
             may_hold: &|| true,
+            // The end of a task releases its locks, so a task must never own a lock of a delegation.
+            has_glock: &|| false,
             is_patient: false,
         }
     }
 
-    /// Prepares requests of `caller` for locks in `inode`. Opens the lockspace on first use.
+    /// Prepares requests of `caller` for locks in `file`. Opens the lockspace on first use.
     pub(super) async fn asker<'a>(
         self: &'a Arc<Self>,
-        inode: u64,
+        file: File,
         caller: Caller<'a>,
         interruptible: bool,
     ) -> Result<Asker<'a>, IoError> {
         let open = || self.client.lockspace_with(&self.name, self.options);
+        let opening = self.opened.get_or_try_init(open);
+        let lockspace = match interruptible {
+            true => caller.unless_interrupted(GRACE, opening).await?,
+            false => opening.await?,
+        };
         Ok(Asker {
             locks: self,
-            lockspace: self.opened.get_or_try_init(open).await?,
-            inode,
+            lockspace,
+            file,
             caller,
             interruptible,
         })
+    }
+
+    /// Asks for a new flock(2) lock.
+    pub(super) async fn request_flock(
+        &self,
+        inode: u64,
+        mode: Mode,
+        flags: RequestFlags,
+        owner: Owner,
+    ) -> Result<Guard, LockError> {
+        let name = glock_of(inode).resource();
+        let asking = self.volume.request(name.as_bytes(), mode, flags, owner);
+        asking.await
+    }
+
+    pub fn is_delegated(&self, inode: u64) -> bool {
+        self.delegations.is_held(inode)
     }
 }
 
@@ -161,23 +165,36 @@ impl Asker<'_> {
         mode: Mode,
         flags: RequestFlags,
     ) -> Result<Guard, LockError> {
-        let name = block_name(self.inode, block);
-        self.lockspace
-            .request(name, mode, flags, self.caller.owner)
-            .await
+        let ((inode, family), owner) = (self.file, self.caller.owner);
+        if family == Family::Flock {
+            return self.locks.request_flock(inode, mode, flags, owner).await;
+        }
+        let name = block_name(inode, block);
+        self.lockspace.request(name, mode, flags, owner).await
+    }
+
+    pub(super) async fn request_serialization(
+        &self,
+        mode: Mode,
+        flags: RequestFlags,
+    ) -> Result<Guard, LockError> {
+        let name = match self.file {
+            (inode, Family::Fcntl) => format!("{inode:x}{SERIALIZATION_SUFFIX}"),
+            (inode, Family::Flock) => format!("{inode:x} flock{SERIALIZATION_SUFFIX}"),
+        };
+        let asking = self.lockspace.request(name, mode, flags, self.caller.owner);
+        asking.await
     }
 
     /// Takes the file's *serialization lock*, which makes a request for several blocks atomic. Requests for shared
-    /// locks take it in PR, since they cannot refuse each other. EX also ends all delegations.
+    /// locks take it in PR, since they cannot refuse each other. PR ends an exclusive delegation, and EX ends all.
     ///
     /// Without it, two owners could each get some of the blocks and both fail. An owner never waits for a range while
     /// it holds this lock, so the lock is free again after a few round trips.
     pub(super) async fn serialize(&self, mode: Mode) -> Result<Guard, IoError> {
-        let name = format!("{:x}{SERIALIZATION_SUFFIX}", self.inode);
         // If other threads of the owners wait for ranges, the lock manager may see a wait-for cycle that is not a
         // deadlock, because it resolves by itself.
-        let flags = RequestFlags::NODLCKWT;
-        let asking = self.lockspace.request(name, mode, flags, self.caller.owner);
+        let asking = self.request_serialization(mode, RequestFlags::NODLCKWT);
         match self.interruptible {
             true => self.caller.unless_interrupted(GRACE, asking).await,
             false => Ok(asking.await?),
@@ -225,15 +242,6 @@ impl From<LockError> for IoError {
     }
 }
 
-#[derive(Default)]
-pub(super) struct Blocks {
-    /// The block locks that the owner's ranges need.
-    pub(super) cover: BTreeMap<Block, Access>,
-    /// The block locks that are held. During a change, this includes provisional locks. Under a delegation, some are
-    /// missing.
-    pub(super) guards: BTreeMap<Block, Guard>,
-}
-
 /// A block, and the access to lock it for.
 pub(super) type Want = (Block, Access);
 
@@ -242,9 +250,14 @@ type Answered = (Want, Option<Guard>, Result<(), LockError>);
 
 impl Blocks {
     /// Acquires the block locks that a delegation let this owner skip. The node still holds the delegation, which keeps
-    /// exclusive owners out, so this waits only for locks that are about to be released.
-    pub(super) async fn acquire_skipped(&mut self, asker: &Asker<'_>) -> Result<(), LockError> {
-        let wants = Vec::from_iter(self.cover.iter().map(|(&block, &access)| (block, access)));
+    /// conflicting owners out, so this waits only for locks that are about to be released.
+    pub(super) async fn acquire_skipped(
+        &mut self,
+        asker: &Asker<'_>,
+        is_wanted: impl Fn(Block) -> bool,
+    ) -> Result<(), LockError> {
+        let all = self.cover.iter().map(|(&block, &access)| (block, access));
+        let wants = Vec::from_iter(all.filter(|&(block, _)| is_wanted(block)));
         self.request_all(asker, &wants, WAIT).await.map(drop)
     }
 
@@ -476,199 +489,6 @@ pub(super) const fn is_shared(access: Access) -> bool {
 /// The owner of a delegation's own locks. No task or program has this number.
 pub(super) const DELEGATE: Owner = Owner(0);
 
-/// The number of consecutive shared locks after which a node requests a delegation. Ending a delegation costs a writer
-/// three round trips.
-const STREAK_MIN: u32 = 16;
-
-/// The lifetime of a delegation. It is limited so that the lock graph shows long-term holders and idle nodes hold none.
-const DELEGATION_TIME_MAX: Duration = Duration::from_secs(1);
-
-/// The maximum number of files that have a delegation, or whose shared locks are being counted towards a delegation.
-const DELEGATIONS_MAX: usize = 1024;
-
-/// The pause before a retry if publishing has hit a limit of the lock manager.
-const PUBLISH_PAUSE: Duration = Duration::from_millis(50);
-
-#[derive(Default)]
-pub(super) struct Delegations(Mutex<HashMap<u64, Delegation>>);
-
-enum Delegation {
-    Earning { streak: u32 },
-    Asking,
-    Held(Vec<Weak<tokio::sync::Mutex<Delegated>>>),
-}
-
-/// An owner whose locks a delegation covers. Dropping it unlocks them.
-pub(super) struct Member(Arc<tokio::sync::Mutex<Delegated>>);
-
-/// A member's locks. No task waits for the serialization lock while it holds the mutex around them, because ending a
-/// delegation needs that mutex.
-struct Delegated {
-    owner: Owner,
-    blocks: Blocks,
-    is_published: bool,
-}
-
-impl RangeLocks {
-    pub fn is_delegated(&self, inode: u64) -> bool {
-        let files = locked(&self.delegations.0);
-        matches!(files.get(&inode), Some(Delegation::Held(_)))
-    }
-}
-
-impl Delegations {
-    pub(super) fn note_writer(&self, inode: u64) {
-        if let Some(Delegation::Earning { streak }) = locked(&self.0).get_mut(&inode) {
-            *streak = 0;
-        }
-    }
-
-    /// Counts a shared lock, and returns whether the caller should ask for a delegation.
-    fn earn(&self, inode: u64) -> bool {
-        let mut files = locked(&self.0);
-        if files.len() >= DELEGATIONS_MAX && !files.contains_key(&inode) {
-            files.retain(|_, file| !matches!(file, Delegation::Earning { .. }));
-            return false;
-        }
-        let file = files
-            .entry(inode)
-            .or_insert(Delegation::Earning { streak: 0 });
-        let Delegation::Earning { streak } = file else {
-            return false;
-        };
-        *streak += 1;
-        let has_earned = *streak >= STREAK_MIN;
-        if has_earned {
-            *file = Delegation::Asking;
-        }
-        has_earned
-    }
-}
-
-impl Member {
-    /// Moves an owner's guards into the file's delegation, if the node has one or gets it now. The owner has only
-    /// shared locks, and asks for another.
-    pub(super) async fn join(asker: &Asker<'_>, blocks: &mut Blocks) -> Option<Self> {
-        let (locks, inode) = (asker.locks, asker.inode);
-        if locks.delegations.earn(inode) {
-            // An error can be ignored here, because the owner's own request will get it too.
-            let Ok(guards) = acquire(asker).await else {
-                locked(&locks.delegations.0).remove(&inode);
-                return None;
-            };
-            locked(&locks.delegations.0).insert(inode, Delegation::Held(Vec::new()));
-            locks.runtime.spawn(hold(Arc::clone(locks), inode, guards));
-        }
-        let mut files = locked(&locks.delegations.0);
-        let Some(Delegation::Held(members)) = files.get_mut(&inode) else {
-            return None;
-        };
-        if members.len() == members.capacity() {
-            members.retain(|member| member.strong_count() > 0);
-        }
-        let member = Arc::new(tokio::sync::Mutex::new(Delegated {
-            owner: asker.caller.owner,
-            blocks: Blocks {
-                cover: blocks.cover.clone(),
-                guards: take(&mut blocks.guards),
-            },
-            is_published: false,
-        }));
-        members.push(Arc::downgrade(&member));
-        Some(Self(member))
-    }
-
-    /// Gives the owner a new cover of shared locks. Returns false, and does nothing, if the delegation has ended.
-    pub(super) async fn change(
-        &self,
-        asker: &Asker<'_>,
-        cover: &BTreeMap<Block, Access>,
-    ) -> Result<bool, LockError> {
-        let mut delegated = self.0.lock().await;
-        if delegated.is_published {
-            return Ok(false);
-        }
-        asker.locks.client.lease()?;
-        delegated.blocks.cover.clone_from(cover);
-        delegated.blocks.trim(asker).await.map(|()| true)
-    }
-
-    /// Publishes the owner's locks, and returns their guards.
-    pub(super) async fn leave(
-        &self,
-        asker: &Asker<'_>,
-    ) -> Result<BTreeMap<Block, Guard>, LockError> {
-        let mut delegated = self.0.lock().await;
-        delegated.publish(asker).await?;
-        // If the session is lost, the owner may have no guard that would report that.
-        asker.locks.client.lease()?;
-        Ok(take(&mut delegated.blocks.guards))
-    }
-}
-
-impl Delegated {
-    async fn publish(&mut self, asker: &Asker<'_>) -> Result<(), LockError> {
-        if !self.is_published {
-            self.blocks.acquire_skipped(asker).await?;
-            self.is_published = true;
-        }
-        Ok(())
-    }
-}
-
-/// Takes the serialization lock and the whole file, unless an owner has an exclusive lock or waits for one.
-async fn acquire(asker: &Asker<'_>) -> Result<[Guard; 2], IoError> {
-    let caller = Caller {
-        owner: DELEGATE,
-        ..asker.caller
-    };
-    let asker = Asker { caller, ..*asker };
-    let serialization = asker.serialize(Mode::Pr).await?;
-    let whole = asker.request(Block::WHOLE, Mode::Pr, RequestFlags::NOQUEUE);
-    Ok([serialization, whole.await?])
-}
-
-/// Keeps a delegation until it blocks a request or expires, and then ends it.
-async fn hold(locks: Arc<RangeLocks>, inode: u64, [mut serialization, mut whole]: [Guard; 2]) {
-    tokio::select! {
-        _ = serialization.blocked() => {}
-        _ = whole.blocked() => {}
-        () = sleep(DELEGATION_TIME_MAX) => {}
-    }
-    let Some(Delegation::Held(members)) = locked(&locks.delegations.0).remove(&inode) else {
-        unreachable!("only this task ends the delegation");
-    };
-    for member in members {
-        // The owner can unlock between two attempts, which makes room.
-        while publish(&locks, inode, &member, &whole).await.is_err() {
-            sleep(PUBLISH_PAUSE).await;
-        }
-    }
-    // Release the lock on the whole file first, so that the serialization lock's next holder does not conflict with it.
-    let _ = whole.unlock().await;
-    let _ = serialization.unlock().await;
-}
-
-async fn publish(
-    locks: &Arc<RangeLocks>,
-    inode: u64,
-    member: &Weak<tokio::sync::Mutex<Delegated>>,
-    whole: &Guard,
-) -> Result<(), IoError> {
-    let Some(member) = member.upgrade() else {
-        return Ok(());
-    };
-    let mut delegated = member.lock().await;
-    // If the delegation is lost, so are the owner's locks, and the node must not grant that owner further ones.
-    if whole.is_lost() {
-        delegated.is_published = true;
-    }
-    let asker = locks
-        .asker(inode, locks.task(delegated.owner), false)
-        .await?;
-    Ok(delegated.publish(&asker).await?)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -693,23 +513,5 @@ mod tests {
         assert_eq!(named_block(0x102ab, name.as_bytes()), Some(block));
         assert_eq!(named_block(0x102ac, name.as_bytes()), None);
         assert_eq!(named_block(0x102ab, b"102ab door"), None);
-    }
-
-    #[test]
-    fn a_writer_resets_the_count_of_shared_locks_and_a_delegation_is_requested_once() {
-        let delegations = Delegations::default();
-        assert!((1..STREAK_MIN).all(|_| !delegations.earn(7)));
-        delegations.note_writer(7);
-        let asking = (1..=3 * STREAK_MIN).filter(|_| delegations.earn(7));
-        assert_eq!(Vec::from_iter(asking), [STREAK_MIN]);
-    }
-
-    #[test]
-    fn the_number_of_files_that_earn_a_delegation_is_limited() {
-        let delegations = Delegations::default();
-        let earns = |inode: &u64| (0..=STREAK_MIN).any(|_| delegations.earn(*inode));
-        let files = 2 * DELEGATIONS_MAX as u64;
-        (files..2 * files).for_each(|inode| assert!(!delegations.earn(inode)));
-        assert_eq!((0..files).filter(earns).count(), DELEGATIONS_MAX);
     }
 }

@@ -3,7 +3,6 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use dlm_locks::Lockspace;
 use fs_core::gfs2::Error;
 
 use super::{Node, Task};
@@ -13,10 +12,6 @@ use crate::error::IoError;
 impl Node {
     pub(crate) fn range_locks(&self) -> &Arc<RangeLocks> {
         &self.inner.ranges
-    }
-
-    pub(crate) fn flock_lockspace(&self) -> &Lockspace {
-        &self.inner.lockspace
     }
 }
 
@@ -102,10 +97,8 @@ impl Task {
     ) -> Result<Option<RangeLock>, IoError> {
         check(&range)?;
         let locks = self.range_locks();
-        if kind == LockKind::Exclusive {
-            let ending = locks.end_delegations(inode, self.owner());
-            locks.runtime.block_on(ending)?;
-        }
+        let ending = locks.end_delegations(inode, self.owner(), kind);
+        locks.runtime.block_on(ending)?;
         let looking = locks.in_the_way(inode, self.owner(), &range, kind);
         locks.runtime.block_on(looking)
     }

@@ -302,7 +302,7 @@ fn join(
         })?;
     recovery.mounted(&filesystem, mounted.found_unfinished());
     Ok(Inner {
-        ranges: RangeLocks::new(&client, lockspace.name(), is_fenced, runtime.handle()).into(),
+        ranges: RangeLocks::new(&lockspace, is_fenced, runtime.handle()).into(),
         filesystem,
         client,
         lockspace,

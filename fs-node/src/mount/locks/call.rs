@@ -5,8 +5,10 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use dlm_locks::glocks::Glocks;
+use dlm_locks::{GlockName, State};
 use fs_core::mount_life::LockOwner;
-use fs_node_filesystem::for_mount::{Caller, Change, flock_lockspace, range_locks};
+use fs_node_filesystem::for_mount::{Caller, Change, range_locks};
 use fs_node_filesystem::{END, IfHeld, IoError, LockKind, Node};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Semaphore, watch};
@@ -23,14 +25,16 @@ const GETLK_ATTEMPTS: usize = 3;
 
 pub(super) struct Table {
     pub(super) node: Node,
+    glocks: Glocks,
     owners: Mutex<Owners>,
     room: Arc<Semaphore>, // One permit for each of `MOUNT_LOCKS_MAX`.
 }
 
 impl Table {
-    pub(super) fn new(node: &Node) -> Self {
+    pub(super) fn new(node: &Node, glocks: &Glocks) -> Self {
         Self {
             node: node.clone(),
+            glocks: glocks.clone(),
             owners: Mutex::default(),
             room: Arc::new(Semaphore::new(MOUNT_LOCKS_MAX)),
         }
@@ -185,19 +189,23 @@ impl Call {
         if_held: IfHeld,
     ) -> Result<(), IoError> {
         let may_hold = || self.table.owners().holds_anywhere(self.who);
-        let (node, inode, caller) = (&self.table.node, self.inode, self.caller(&may_hold));
+        let (locks, inode) = (range_locks(&self.table.node), self.inode);
+        let has_glock = || self.table.glocks.cached(GlockName::inode(inode)) == State::Ex;
+        let caller = Caller {
+            has_glock: &has_glock,
+            ..self.caller(&may_hold)
+        };
         match (self.who, kind) {
             (LockOwner::Fcntl(_), _) => {
-                let (locks, change) = (range_locks(node), self.plan(held, range, kind)?);
+                let change = self.plan(held, range, kind)?;
                 let ranges = &mut held.ranges;
                 ranges.apply(locks, inode, caller, change, if_held).await
             }
             (LockOwner::Flock(_), Some(kind)) => {
                 held.reserve(&self.table.room, 1)?;
-                let volume = flock_lockspace(node);
-                held.whole.lock(volume, inode, caller, kind, if_held).await
+                held.whole.lock(locks, inode, caller, kind, if_held).await
             }
-            (LockOwner::Flock(_), None) => held.whole.unlock().await,
+            (LockOwner::Flock(_), None) => held.whole.unlock(locks, inode, caller).await,
         }
     }
 
@@ -223,6 +231,7 @@ impl Call {
             interrupted: &self.interrupted,
             displaced: Some(&self.turns.displaced),
             may_hold,
+            has_glock: &|| false,
             is_patient: true,
         }
     }

@@ -53,7 +53,7 @@ pub(super) struct FileLocks {
 impl FileLocks {
     pub(super) fn new(basics: &Basics) -> Self {
         Self {
-            table: Arc::new(Table::new(&basics.node)),
+            table: Arc::new(Table::new(&basics.node, &basics.filesystem.glocks)),
             from_end: Arc::new(FromEnd::new(basics)),
             interrupts: Arc::default(),
             waits: Arc::new(Semaphore::new(LOCK_WAITS_MAX)),
@@ -247,7 +247,7 @@ impl FileLocks {
         });
         let locks = range_locks(&self.table.node);
         let (_entered, mut context) = (locks.runtime.enter(), Context::from_waker(Waker::noop()));
-        // If the file is *delegated*, the node grants shared ranges without a server, which costs less than waking the
+        // If the file is *delegated*, the node grants locks without a server, which costs less than waking the
         // runtime's thread. So poll such a request here first. All other requests need that thread anyway.
         if !locks.is_delegated(inode) || request.as_mut().poll(&mut context).is_pending() {
             locks.runtime.spawn(request);
