@@ -114,6 +114,36 @@ fn ls_l_on_the_other_node_batches_its_lock_requests() {
     });
 }
 
+/// `rsync` and `git status` know the names already.
+#[test]
+fn stat_of_each_file_without_a_listing_batches_its_lock_requests() {
+    on_metered_mounts(&[], |site, meters| {
+        let name = |number| format!("{}/{number}", number / 100);
+        for number in 0..FILES {
+            fs::create_dir_all(site.path(0, &name(number)).parent().unwrap()).unwrap();
+            fs::write(site.path(0, &name(number)), [1; 5000]).unwrap();
+        }
+        meters.bound(1, &[(ROUND_TRIPS, FILES / 3)], || {
+            for number in 0..FILES {
+                let found = fs::metadata(site.path(1, &name(number)));
+                assert_eq!(found.unwrap().len(), 5000);
+            }
+        });
+    });
+}
+
+#[test]
+fn polling_a_few_files_does_not_lock_their_neighbours() {
+    on_metered_mounts(&[], |site, meters| {
+        site.sh(0, "touch $(seq 100)");
+        meters.bound(1, &[("lock_messages_total", 50)], || {
+            for number in (1..=5).cycle().take(200) {
+                fs::metadata(site.path(1, &number.to_string())).unwrap();
+            }
+        });
+    });
+}
+
 #[test]
 fn a_first_read_on_the_other_node_costs_one_round_trip() {
     on_metered_mounts(&[], |site, meters| {

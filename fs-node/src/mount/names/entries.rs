@@ -59,7 +59,10 @@ impl NameWork {
                 drop(holder);
                 return self.look_up_number(call.caller, call.owner, number);
             }
-            if held.is_none() && self.note_scan_step(call, found, false) {
+            if held.is_none()
+                && (self.is_scanning(call) || self.scans_unlisted(call, &parent, found))
+                && self.note_scan_step(call, found, false)
+            {
                 drop(holder);
                 self.prefetch_from(call, name, found);
                 continue;

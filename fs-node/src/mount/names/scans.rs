@@ -4,10 +4,14 @@
 //! Without prefetching, the thread would wait for a lock server and for the disk once for each file. But prefetching
 //! takes glocks away from other nodes, so it is limited by *credit*: each name that the thread uses allows a few more
 //! inodes to be prefetched. The glocks are taken in EX only while the thread removes every file that it finds.
+//!
+//! `rsync` and `git status` have the names from elsewhere, and do not list the directory. So a thread also counts as
+//! scanning while it looks up one file after another that this mount has never seen. That applies only to a small
+//! directory, because the order of the names is unknown, and only if no other node is changing the directory.
 
 use dlm_locks::GlockName;
 use fs_core::gfs2::directory::{self, Found, Listed};
-use fs_core::gfs2::disk::FileType;
+use fs_core::gfs2::disk::{Dinode, FileType};
 
 use super::NameWork;
 use super::state::{AHEAD_MAX, Scan};
@@ -24,12 +28,20 @@ impl NameWork {
         self.is_shared && call.caller.pid != 0 && call.inode.state().lister == call.caller.pid
     }
 
-    /// Notes that the caller uses an inode of the request's directory, and returns whether to call
+    /// Notes a lookup in the directory `parent`, and returns whether it continues a scan without a listing.
+    pub(super) fn scans_unlisted(&self, call: &Call, parent: &Dinode, found: Found) -> bool {
+        let is_candidate = self.is_shared
+            && call.caller.pid != 0
+            && parent.entries as usize <= AHEAD_MAX
+            && found.kind != FileType::Directory
+            && self.inodes.get(found.inum.address).is_none()
+            && !call.inode.state().is_contended();
+        is_candidate && self.with_scan(call, |scan| scan.note_unseen(call.inode.number))
+    }
+
+    /// Notes that a scanning caller uses an inode of the request's directory, and returns whether to call
     /// [`Self::prefetch_from`].
     pub(super) fn note_scan_step(&self, call: &Call, found: Found, removes: bool) -> bool {
-        if !self.is_scanning(call) {
-            return false;
-        }
         let (number, is_directory) = (found.inum.address, found.kind == FileType::Directory);
         let cached = call.filesystem().glocks.cached(GlockName::inode(number));
         self.with_scan(call, |scan| {

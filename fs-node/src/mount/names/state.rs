@@ -41,6 +41,8 @@ const CREDIT_PER_NAME: usize = 4;
 pub(super) const AHEAD_MAX: usize = 256;
 /// After this many removals in a row, the daemon assumes that the thread will also remove the remaining files.
 const REMOVALS_MIN: u32 = 4;
+/// After lookups of this many unseen files in one directory, a thread counts as scanning although it has no listing.
+const UNSEEN_MIN: u32 = 3;
 
 pub(super) struct Scans {
     pub(super) threads: Mutex<HashMap<u32, Scan>>,
@@ -59,6 +61,8 @@ pub(super) struct Scan {
     /// on to another file.
     is_last_kept: bool,
     removals: u32,
+    /// The last directory in which the thread has looked up unseen files, and their number.
+    unseen: (u64, u32),
 }
 
 impl Scans {
@@ -76,6 +80,15 @@ impl Scan {
             true => State::Ex,
             false => State::Sh,
         }
+    }
+
+    /// Counts a lookup of a file that the mount has not seen, and returns whether the thread counts as scanning.
+    pub(super) const fn note_unseen(&mut self, directory: u64) -> bool {
+        if self.unseen.0 != directory {
+            self.unseen = (directory, 0);
+        }
+        self.unseen.1 = self.unseen.1.saturating_add(1);
+        self.unseen.1 >= UNSEEN_MIN
     }
 
     pub(super) fn note(&mut self, found: Found, removes: bool) {
