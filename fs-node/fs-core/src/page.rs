@@ -16,7 +16,7 @@
 //!
 //! Absent pages take no memory, so a file may have any length.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::ops::Range;
 
@@ -30,7 +30,6 @@ enum Presence {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Page {
     presence: Presence,
-    dirty: bool,
     writing: bool,
     pins: u32,
 }
@@ -38,17 +37,12 @@ struct Page {
 impl Page {
     const FILLING: Self = Self {
         presence: Presence::Filling,
-        dirty: false,
         writing: false,
         pins: 0,
     };
 
     const fn is_busy(&self) -> bool {
         self.pins > 0 || self.writing || matches!(self.presence, Presence::Filling)
-    }
-
-    const fn is_unclean(&self) -> bool {
-        self.dirty || self.writing
     }
 }
 
@@ -68,6 +62,10 @@ pub enum Lookup {
 pub struct Pages {
     /// The resident and filling pages, by index.
     pages: BTreeMap<usize, Page>,
+    /// The dirty pages, and the pages that are dirty or being written back. Like the tags in the kernel's page cache,
+    /// these sets let a write-back skip the clean pages.
+    dirty: BTreeSet<usize>,
+    unclean: BTreeSet<usize>,
     resident: usize,
     pins: usize,
     generation: u64,
@@ -80,6 +78,8 @@ impl Pages {
     pub const fn new() -> Self {
         Self {
             pages: BTreeMap::new(),
+            dirty: BTreeSet::new(),
+            unclean: BTreeSet::new(),
             resident: 0,
             pins: 0,
             generation: 0,
@@ -174,7 +174,10 @@ impl Pages {
 
     /// Records that page `index` was written, or may be written from now on.
     pub fn mark_dirty(&mut self, index: usize) {
-        self.resident_page(index).dirty = true;
+        self.resident_page(index);
+        if self.dirty.insert(index) {
+            self.unclean.insert(index);
+        }
     }
 
     /// Records a write to page `index` that bypassed the cache. That write included the rest of its block as it was
@@ -182,13 +185,14 @@ impl Pages {
     /// flight, either write may have undone the other. The page then becomes dirty, so that it is written again.
     pub fn mark_bypassed(&mut self, index: usize, since: u64) {
         let others = self.write_backs != since;
-        let page = self.resident_page(index);
-        page.dirty |= page.writing || others;
+        if self.resident_page(index).writing || others {
+            self.mark_dirty(index);
+        }
     }
 
     #[must_use]
     pub fn is_dirty(&self, index: usize) -> bool {
-        self.pages.get(&index).is_some_and(|page| page.dirty)
+        self.dirty.contains(&index)
     }
 
     /// Pins page `index`, so that it is not dropped until it is unpinned.
@@ -203,8 +207,10 @@ impl Pages {
         let page = self.resident_page(index);
         assert!(page.pins > 0, "page {index} is not pinned");
         page.pins -= 1;
-        page.dirty |= written;
         self.pins -= 1;
+        if written {
+            self.mark_dirty(index);
+        }
     }
 
     /// Returns the first run of up to `pages_max` dirty pages in `range` that are not being written back, and marks
@@ -214,17 +220,14 @@ impl Pages {
         range: Range<usize>,
         pages_max: usize,
     ) -> Option<Range<usize>> {
-        let ready = |page: &Page| page.dirty && !page.writing;
-        let mut pages = self.pages.range_mut(range);
-        let (&start, first) = pages.find(|(_, page)| ready(page))?;
-        (first.dirty, first.writing) = (false, true);
-        let mut end = start + 1;
-        for (&index, page) in pages {
-            if index != end || end - start >= pages_max || !ready(page) {
-                break;
-            }
-            (page.dirty, page.writing) = (false, true);
-            end += 1;
+        let dirty = self.dirty.range(range).copied();
+        let mut ready = dirty.filter(|index| !self.pages[index].writing);
+        let start = ready.next()?;
+        let next = ready.zip(start + 1..start.saturating_add(pages_max));
+        let end = start + 1 + next.take_while(|(index, next)| index == next).count();
+        for index in start..end {
+            self.dirty.remove(&index);
+            self.resident_page(index).writing = true;
         }
         Some(start..end)
     }
@@ -236,14 +239,18 @@ impl Pages {
             let page = self.resident_page(index);
             assert!(page.writing, "page {index} was not being written back");
             page.writing = false;
-            page.dirty |= !ok;
+            if !ok {
+                self.dirty.insert(index);
+            } else if !self.dirty.contains(&index) {
+                self.unclean.remove(&index);
+            }
         }
     }
 
     /// Returns whether any page in `range` is dirty or being written back.
     #[must_use]
     pub fn unclean(&self, range: Range<usize>) -> bool {
-        self.pages.range(range).any(|(_, page)| page.is_unclean())
+        self.unclean.range(range).next().is_some()
     }
 
     /// Returns whether any page in `range` cannot be dropped now, because it is pinned, being read or being written
@@ -273,6 +280,8 @@ impl Pages {
         let gone: Vec<usize> = self.pages.range(range).map(|(&index, _)| index).collect();
         for index in &gone {
             self.pages.remove(index);
+            self.dirty.remove(index);
+            self.unclean.remove(index);
         }
         self.resident -= gone.len();
         self.generation += u64::from(!gone.is_empty());
@@ -293,11 +302,11 @@ impl Pages {
     /// Returns the first run of resident pages in `range` that could be dropped now.
     #[must_use]
     pub fn droppable(&self, range: Range<usize>) -> Option<Range<usize>> {
-        let idle = |page: &Page| !page.is_busy() && !page.dirty;
+        let idle = |index, page: &Page| !page.is_busy() && !self.is_dirty(index);
         let mut pages = self.pages.range(range);
-        let (&start, _) = pages.find(|(_, page)| idle(page))?;
+        let (&start, _) = pages.find(|&(&index, page)| idle(index, page))?;
         let follows = |end: &mut usize, (&index, page): (&usize, &Page)| {
-            let goes_on = index == *end && idle(page);
+            let goes_on = index == *end && idle(index, page);
             *end += usize::from(goes_on);
             goes_on.then_some(*end)
         };
