@@ -263,8 +263,8 @@ a_disk_with_reservations_needs_no_choice() {
 }
 
 a_mount_is_exported_by_nfs() {
-    block exports.md fsid= | sed 's|10.0.0.0/24|127.0.0.1|' >>/etc/exports
-    follow exports.md leases-enable
+    block programs.md fsid= | sed 's|10.0.0.0/24|127.0.0.1|' >>/etc/exports
+    follow programs.md leases-enable
     systemd-analyze verify multi-user.target
     echo old >/srv/data/letter
     mount -t nfs4 127.0.0.1:/srv/data /mnt/a
@@ -278,10 +278,10 @@ a_mount_is_exported_by_nfs() {
 }
 
 the_kernel_and_a_node_take_turns() {
-    follow kernel-gfs2.md 'reservations --off'
+    follow volumes.md 'reservations --off'
     grep -x answer /srv/data/answer
     echo from the kernel >/srv/data/kernel
-    follow kernel-gfs2.md rgrplvb
+    follow volumes.md rgrplvb
     grep -x 'from the kernel' /srv/data/kernel
     fs-node reservations /dev/mapper/shared | grep 'paths of this host'
 }

@@ -1,14 +1,14 @@
 # shellcheck shell=bash disable=SC2154 # tests/hosts/run sets the variables
-# The part of tests/hosts/run that follows docs/host-died.md, and compares the output with the page.
+# The part of tests/hosts/run that follows "A host has died" in docs/troubleshooting.md, and compares the output.
 
 # Replaces what differs between runs: numbers and the widths of columns.
 normalized() { sed -E 's/[0-9]+/N/g; s/ +/ /g; s/^ //'; }
 
-# Runs the command of the first block in docs/host-died.md that has the words $1, until it prints each line of the
-# block. Only `dlm status` is repeated, because the cluster takes a moment to notice a change.
+# Runs the command of the first block in docs/troubleshooting.md that has the words $1, until it prints each line of
+# the block. Only `dlm status` is repeated, because the cluster takes a moment to notice a change.
 prints_as_documented() {
     local lines command said missing deadline=$((SECONDS + 90))
-    lines=$(block docs/host-died.md "$1")
+    lines=$(block docs/troubleshooting.md "$1")
     command=$(head -n 1 <<<"$lines")
     echo "$command"
     while :; do

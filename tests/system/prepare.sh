@@ -147,7 +147,7 @@ fi
 # If there is a container engine, tests start a cluster in containers and inject faults.
 if docker info >/dev/null 2>&1; then
     required=$required,docker
-    # Debian 12 lacks the program with which the README reads the lock graph.
+    # Debian 12 lacks the program with which the tutorial reads the lock graph.
     export PATH=$PATH:$target/grpcurl/bin
     if command -v grpcurl >/dev/null || micromamba create -q -y -p "$target/grpcurl" -c conda-forge --no-deps grpcurl; then
         required=$required,grpcurl

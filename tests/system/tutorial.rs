@@ -1,5 +1,5 @@
-//! Runs the commands of docs/tutorial.md, and the README's things to try, in order in one shell. Compares their output
-//! with the output that the page shows.
+//! Runs the commands of docs/tutorial.md in order in one shell, and compares their output with the output that the page
+//! shows. The README's things to try are among those commands.
 //!
 //! Numbers and column widths may differ, and `…` stands for omitted lines. Everything else must match, in order.
 
@@ -26,12 +26,6 @@ fn tutorial() -> Vec<Step> {
     steps(&fs::read_to_string(repository("docs/tutorial.md")).expect("the tutorial"))
 }
 
-fn things_to_try() -> Vec<Step> {
-    let text = fs::read_to_string(repository("README.md")).expect("the README");
-    let section = text.split("\n## ").find(|it| it.starts_with("Four things"));
-    steps(section.expect("the things to try"))
-}
-
 #[test]
 fn the_tutorial_is_true() {
     if has_docker() && has_userfaultfd() {
@@ -40,14 +34,23 @@ fn the_tutorial_is_true() {
 }
 
 #[test]
-fn the_tutorial_in_the_readme_is_true() {
-    if has_docker() && has_userfaultfd() {
-        Shell::start(Host::WithPrograms).follow(things_to_try());
+fn the_readme_names_only_cluster_commands_of_the_tutorial() {
+    let readme = fs::read_to_string(repository("README.md")).expect("the README");
+    let steps = tutorial();
+    let mut found = 0;
+    for code in readme.split(['`', '\n']) {
+        let command = code.trim_start_matches("$ ");
+        if command.starts_with("deploy/cluster") {
+            let is_run = steps.iter().any(|step| step.command.contains(command));
+            assert!(is_run, "the tutorial does not run {command}");
+            found += 1;
+        }
     }
+    assert!(found >= 4, "only {found} commands in the README");
 }
 
 #[test]
-fn the_tutorial_and_the_readme_need_only_docker() {
+fn the_tutorial_needs_only_docker() {
     const COMPOSE_UP: &str = "if docker compose version; then docker compose up -d; else docker-compose up -d; fi && \
         until [ \"$(docker ps -q -f label=io.glockwork.cluster=$GLOCKWORK_CLUSTER -f health=healthy | wc -l)\" = 8 ]
         do sleep 1; done";
@@ -61,21 +64,22 @@ fn the_tutorial_and_the_readme_need_only_docker() {
             .concat(),
         ""
     );
-    for mut steps in [things_to_try(), tutorial()] {
-        assert_eq!(steps.remove(0).command, "deploy/cluster up");
-        let down = steps.split_off(steps.len() - 1);
-        assert_eq!(down[0].command, "deploy/cluster down");
-        shell.run(COMPOSE_UP);
-        shell.follow(steps);
-        shell.run("deploy/cluster workload --seconds 1 --out $CARGO_TARGET_DIR/runs");
-        shell.run("deploy/cluster workload report $CARGO_TARGET_DIR/runs/* && rm -r $CARGO_TARGET_DIR/runs");
-        // `down` has to remove this command's container too.
-        shell.run("deploy/cluster dlm watch >/dev/null 2>&1 &");
-        shell.follow(down);
-        let left = "docker volume ls -q -f name=$GLOCKWORK_CLUSTER; \
-            docker ps -aq -f label=io.glockwork.cluster=$GLOCKWORK_CLUSTER";
-        assert_eq!(shell.run(left).concat(), "");
-    }
+    let mut steps = tutorial();
+    assert_eq!(steps.remove(0).command, "deploy/cluster up");
+    let down = steps.split_off(steps.len() - 1);
+    assert_eq!(down[0].command, "deploy/cluster down");
+    shell.run(COMPOSE_UP);
+    shell.follow(steps);
+    shell.run("deploy/cluster workload --seconds 1 --out $CARGO_TARGET_DIR/runs");
+    shell.run(
+        "deploy/cluster workload report $CARGO_TARGET_DIR/runs/* && rm -r $CARGO_TARGET_DIR/runs",
+    );
+    // `down` has to remove this command's container too.
+    shell.run("deploy/cluster dlm watch >/dev/null 2>&1 &");
+    shell.follow(down);
+    let left = "docker volume ls -q -f name=$GLOCKWORK_CLUSTER; \
+        docker ps -aq -f label=io.glockwork.cluster=$GLOCKWORK_CLUSTER";
+    assert_eq!(shell.run(left).concat(), "");
 }
 
 #[test]

@@ -7,6 +7,11 @@
 //! A restart of the agent breaks all streams, but must not release their locks. The client therefore gets a *ticket*,
 //! which consists of the handle's number and secret. It presents the ticket on a new stream to reclaim its lock. The
 //! same works after [any other break of the stream](crate::hold_client).
+//!
+//! Only the agent offers `Hold`, and the lock servers do not. A lock survives the death of its master because the
+//! client's session has a second copy. If a server kept the session of a remote client, that server's death could lose
+//! both copies. The fence for that session would also stop the server's host, instead of the host that is writing. And
+//! a server cannot tell a client that has exited from a client that is cut off.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -4,6 +4,9 @@
 //! stopped: its call may have reached a deadline, or its connection may have failed, while another of its threads is
 //! still writing. The lock therefore stays held until the promised time, unless the client's process has exited.
 //! Meanwhile a new stream can take the lock over by presenting its *ticket*.
+//!
+//! The agent sees a process's exit only within its own PID namespace. A proxy that starts a process for each connection
+//! would make the agent mistake the exit of that process for the exit of the client.
 
 use std::collections::HashMap;
 use std::pin::{Pin, pin};

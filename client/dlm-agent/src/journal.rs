@@ -7,9 +7,13 @@
 //! The file is usually on `/run`, which any program can fill. An agent that cannot write its journal has to exit, and
 //! its programs lose their locks. The journal therefore allocates its space in advance, and never gives it up: it is
 //! rewritten into a spare file of the same size, and the two files then exchange their names.
+//! Both files together take 1.6 MiB, plus about five times the size of the state.
 //!
 //! The rest of the file thus has old contents. Each change is followed by [`END`], an impossible length at which every
 //! version of the agent stops reading. A new change is written behind that mark, and then its length replaces the mark.
+//!
+//! A planned restart uses the journal just as the recovery from a crash does. The recovery code therefore runs at every
+//! restart, and cannot break unnoticed.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -3,6 +3,10 @@
 //!
 //! A program makes each call on a new connection. Its callbacks (*events*) go through one pipe for each *handle*, which
 //! is a lockspace that the program has open. `owner` is the handle's number.
+//!
+//! A handle is a named pipe because the agent must notice when the last process that has the handle is gone, and the
+//! kernel already counts a pipe's descriptors across `fork` and `exit`. The pipe also survives a restart of the agent,
+//! so libdlm has no connection to restore.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fs::{self, Permissions};

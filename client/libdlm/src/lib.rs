@@ -167,6 +167,7 @@ pub unsafe extern "C" fn dlm_dispatch(fd: c_int) -> c_int {
     if fd < 0 {
         return c_result(Err(Errno::BADF));
     }
+    // Unlike the original, this leaves the descriptor non-blocking, because another reader may take an event first.
     // SAFETY: the caller passes a lockspace's descriptor.
     c_result(unsafe { status_block::dispatch(BorrowedFd::borrow_raw(fd)) }.map(|()| 0))
 }

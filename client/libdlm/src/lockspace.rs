@@ -51,6 +51,9 @@ impl Lockspace {
     /// program's `dlm_lksb`. If an awaited operation fails, the build without threads also returns an error, and the
     /// build with threads does not. The original libraries differ in the same way.
     ///
+    /// Unlike the original, the build without threads runs no completion callback for an awaited unlock, because
+    /// lvmlockd adopts locks with callback pointers that do not point to functions.
+    ///
     /// # Safety
     /// The block is valid, and so are the addresses of the lockspace's other locks.
     pub(crate) unsafe fn operate(&self, call: Call, block: StatusBlock) -> Result<c_int> {

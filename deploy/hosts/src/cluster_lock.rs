@@ -7,6 +7,9 @@
 //! date. So while a command holds the lock, it exchanges the member list with a majority of the hosts that run a lock
 //! server: once before it decides, and again before it acts. Any two majorities have a host in common, so the command
 //! sees the changes of all earlier commands.
+//!
+//! Only commands take the lock. The service that runs permanently on each host would need a session for it, and a
+//! session that expires can get its host fenced.
 
 use std::pin::pin;
 use std::process;

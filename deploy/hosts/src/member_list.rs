@@ -21,8 +21,11 @@ use thiserror::Error;
 
 /// With these limits, a member list fits into one message.
 const HOSTS_MAX: usize = 128;
+/// The most removed hosts that the list remembers. At this limit, the cluster accepts no further host.
 const REMOVED_MAX: usize = 4096;
+/// The most volumes that `fs-node add` sets up on one host.
 pub(crate) const MOUNTS_MAX: usize = 256;
+/// The most open invitations that one host may have issued.
 const INVITATIONS_MAX: usize = HOSTS_MAX;
 
 /// The number of hosts that get a lock server. Further servers would only slow the others down.

@@ -29,6 +29,10 @@ pub enum Status {
 }
 
 /// Why an operation was refused. Nothing changed, and the remedy is up to the caller.
+///
+/// If several causes apply, the first check that fails determines the refusal. A request checks the session, the
+/// lockspace, CONVERT, ORPHAN, the other flags, the number of locks, the lock id, the number of resources and the queue
+/// length, in that order. A conversion checks the lock id, the flags, `Busy`, QUECVT, the value and the queue length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Refusal {
     /// The resource's name is longer than 64 bytes (-EINVAL).

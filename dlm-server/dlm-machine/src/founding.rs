@@ -7,6 +7,9 @@
 //! creates its Raft storage with those servers as the first members. The cluster id is a digest of the identities
 //! ([`cluster_of`]), so servers that agree on the identities create the same cluster, regardless of timing.
 //!
+//! Afterwards, a server ignores messages from another cluster, and from a server that has a member's number but another
+//! storage identity. It stops if it learns that it is not a member, or that its own number belongs to another storage.
+//!
 //! # Why this cannot create two clusters
 //!
 //! Servers with the same peer list could compute different cluster ids only if the disk of one server, X, is wiped

@@ -5,6 +5,9 @@
 //! [`replica`] of the Raft log. [`founding`] runs earlier, to form a new cluster.
 //!
 //! The crate `dlm-server` adds sockets, a disk and a clock, and re-exports these modules.
+//!
+//! This crate imports `glockwork-proto` without the feature `grpc`, so that the state machines cannot use tokio by
+//! accident.
 
 pub mod founding;
 pub mod history;

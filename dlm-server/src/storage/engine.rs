@@ -43,6 +43,9 @@ struct Sizes {
 }
 
 /// The log is short and its entries are small, so a typical log fits many times over.
+///
+/// The engine checks the total only after a snapshot, and preallocates the newest file in steps of 2 MiB. The directory
+/// therefore grows to about 66 MiB, plus whatever is written until the next snapshot.
 const SIZES: Sizes = Sizes {
     file: 4 << 20,
     files: 64 << 20,

@@ -16,6 +16,9 @@
 //! | After two leases, the writer steps aside only while the servers report an unresponsive or dead node. Otherwise it doubles its timeout. | Slow but live nodes must not starve the writer. A dead node's lease has ended by then, even if a new leader has restarted the lease once. |
 //!
 //! [`DirectoryWait`] is a pure state machine. Its driver carries out each [`Step`] until it has the glock in EX.
+//!
+//! A rule on the lock servers could not replace this. The servers learn of a death only when the lease ends, and they
+//! cannot help the readers on the writer's own node, which queue in the node's glock.
 
 /// How long a writer waits before it steps aside, which is also how long it delays a reader.
 const WAIT_US: u64 = 200_000;

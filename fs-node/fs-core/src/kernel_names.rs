@@ -67,6 +67,17 @@
 //! ```
 //!
 //! `tests/model/src/mount/names.rs` runs this state machine against a model of the kernel.
+//!
+//! # Kernel assumptions
+//!
+//! - Path resolution checks the permissions of every directory, and asks the daemon for them if the directory's
+//!   attributes were invalidated. Otherwise a program could use a stale dentry until it expires. Test:
+//!   `changes_show_at_once`.
+//! - Dropping a dentry takes the directory's lock, and a rename holds that lock from before its lookups until it has
+//!   moved the dentry. Otherwise the daemon could omit a necessary alias inode, and a rename would return 0 without
+//!   moving anything. Test: `an_unseen_rename_that_succeeds_has_moved_its_file`.
+//! - A thread applies a reply before it sends its next request, and before it enters an interruptible sleep. Otherwise
+//!   a dentry could still be valid when the daemon considers it expired. Test: `two_starved_mounts_pass`.
 
 #[cfg(test)]
 mod tests;

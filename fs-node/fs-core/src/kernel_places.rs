@@ -38,6 +38,16 @@
 //! | A fetch repeats its lookup after a blind rename. | The blind rename may have moved the dentry away again. |
 //!
 //! `tests/model/src/mount/places.rs` runs this state machine against a model of the kernel.
+//!
+//! # Kernel assumptions
+//!
+//! - After `ESTALE`, the kernel resolves the system call's path once more. Otherwise a call that has got an alias inode
+//!   by mistake would fail.
+//! - A lookup moves a directory's dentry to its new parent if the necessary locks are free, and the kernel sends only
+//!   one lookup of a name at a time. Otherwise a fetch would not work, and renaming a directory that another node has
+//!   moved would fail with `ESTALE`.
+//!
+//! The test `a_directory_that_the_other_node_has_moved_can_be_renamed` covers both.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

@@ -69,6 +69,16 @@
 //!   When the thread runs again, it restores its outdated size, until the locked call corrects the size. If a
 //!   truncation waits for the page of a delayed read meanwhile, that read proceeds too.
 //!
+//! These further races need a size change by another node, and two local threads that use the file without a lock:
+//!
+//! - After a truncation, a write past the new EOF that overlaps a read fails with `EINTR` or is short. A read that
+//!   overlaps an append, or an extension that takes over a second, can return zeros up to the old EOF. A read of a page
+//!   that is being written as a whole does not refresh the size.
+//! - After an extension, a read that overlaps a write past the cached size can return zeros. If `O_APPEND` was set
+//!   after the `open`, a read can see the record at the stale EOF.
+//! - If a thread gets no CPU for a second just before its change returns (10 ms if `/proc` hides it), another thread's
+//!   read can stop at the EOF from before another node's append.
+//!
 //! # After a local truncation
 //!
 //! The kernel lowers its size only when the truncating thread applies the reply. Until then, it pads a short read with
@@ -77,6 +87,36 @@
 //!
 //! `placeholder.rs` covers the system calls that use the cached size before any request could correct it.
 //! `tests/model/src/mount/sizes.rs` runs this state machine against a model of the kernel.
+//!
+//! # Kernel assumptions
+//!
+//! - After an invalidation of a file's attributes, the kernel does not cache the attributes from replies to earlier
+//!   requests. Such a `stat` still returns a result: depending on the kernel, the attributes in the reply or the cached
+//!   size. If the kernel did cache a late reply, an old size would overwrite the corrected size. Test:
+//!   `two_starved_mounts_that_see_no_caller_pass`.
+//! - While a truncation is in progress, the kernel discards the attributes in all other replies, including the reply to
+//!   the unlocked call. The call's result does not reliably show that, so the driver compares the kernel's cached
+//!   attributes with its reply. If that check were wrong, `fstat` would return an old size. Test:
+//!   `fstat_finds_the_other_nodes_write_while_a_truncation_waits`.
+//! - `FUSE_NOTIFY_STORE` raises the cached size before it waits for the page or reads the notification's data.
+//!   Otherwise programs would not see that another node has extended a file. Test:
+//!   `silent_calls_see_the_size_after_a_page_fault`.
+//! - Setting a timestamp, which is the locked call, takes the inode lock, and the kernel never discards the reply.
+//!   Without the lock, the truncation of the page cache could zero the data of a concurrent write. Test:
+//!   `a_read_after_a_write_ends_where_the_other_node_has_truncated`.
+//! - When a reply raises the cached size, the kernel zeroes the rest of the old last page only if the request has
+//!   changed the file, as a write or a `SETATTR` does. If a raise zeroed that page too, a read would return zeros
+//!   instead of the data that another node has appended. Test: `two_starved_mounts_that_see_no_caller_pass`.
+//! - When a reply lowers the cached size, the kernel first sets the size, and only then waits for the locked pages that
+//!   it has to drop. Otherwise a delayed read and a concurrent `lseek` would deadlock. Test:
+//!   `an_unseen_lseek_finds_the_end_after_a_truncation`.
+//! - The kernel applies replies even during an append that bypasses the page cache, and a thread that waits for a page
+//!   while it truncates the cache has the state `D` in `/proc`. The driver recognizes a blocked unlocked call by that
+//!   state. Otherwise a delayed read and an append that waits for its page would deadlock. Test:
+//!   `a_read_and_an_append_after_a_truncation_do_not_wait_for_each_other`.
+//! - The offset of an append request equals the kernel's cached size, as it was at some time since the last write. A
+//!   write at any other offset is taken to have `RWF_NOAPPEND`. If the assumption were false, an append could overwrite
+//!   existing data. Tests: `a_write_with_rwf_noappend_lands_at_its_offset`, `appended_records_stay_whole`.
 
 mod event;
 mod placeholder;

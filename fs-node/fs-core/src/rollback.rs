@@ -18,6 +18,9 @@
 //! 3. The node writes 8.
 //!
 //! With two copies, the node reads the second copy next, and finds 3 there.
+//!
+//! The counters reveal only that the whole disk has gone back, and not that single blocks have. A mount that has no
+//! lease, or that runs alone, withdraws without marking the disk as an old copy.
 
 use core::time::Duration;
 

@@ -272,7 +272,8 @@ pub(crate) struct ExecArgs {
     pub(crate) lockspace: Option<String>,
     #[command(flatten)]
     pub(crate) fence: FenceArgs,
-    /// Use a fixed minimum hold time for glocks [default: adaptive, starting at 2 ms]
+    /// Use a fixed minimum hold time for glocks, and fixed time slices of the same length [default: adaptive, starting
+    /// at 2 ms and 20 ms]
     #[arg(long, value_name = "MS", value_parser = milliseconds(0..=10_000), help_heading = PERFORMANCE)]
     pub(crate) hold_ms: Option<u64>,
     #[command(flatten, next_help_heading = PERFORMANCE)]
@@ -348,7 +349,7 @@ pub(crate) struct MountArgs {
     #[arg(long, env = "GLOCKWORK_NODE_NAME", help_heading = CLUSTER)]
     pub(crate) name: Option<String>,
     /// Keep trying for this many seconds, or "forever", if no lock server responds, no journal is free, or an earlier
-    /// mount with the same node name has not been fenced yet
+    /// mount with the same node name has not been fenced yet. Each attempt waits up to 60 s for a free journal
     #[arg(long, value_name = "S", default_value_t = 0, value_parser = seconds_or_forever, help_heading = CLUSTER)]
     pub(crate) wait: u32,
     /// Use no lock server, like gfs2's lock_nolock. If another host mounts the volume at the same time, the volume will
@@ -385,8 +386,8 @@ pub(crate) struct MountArgs {
     /// fuse.glockwork instead of fuseblk.glockwork
     #[arg(long, overrides_with = "syncfs", help_heading = FAILURES)]
     pub(crate) nosyncfs: bool,
-    /// Allow flock on directories, although such a lock excludes only programs on this host. Without this option, the
-    /// lock fails with ENOLCK. A mount with --alone does not need the option
+    /// Allow flock on directories, although such a lock excludes only programs on this host. Without this option, an
+    /// exclusive lock fails with ENOLCK. A mount with --alone does not need the option
     #[arg(long, help_heading = CLUSTER)]
     pub(crate) local_directory_locks: bool,
     /// Disable the kernel's dentry cache. Path lookups are slower, but they never have to wait for a cached dentry to
@@ -577,8 +578,9 @@ pub(crate) struct NodeArgs {
     pub(crate) lockspace: Option<String>,
     #[command(flatten)]
     pub(crate) fence: FenceArgs,
-    /// Use a fixed minimum hold time for glocks [default: adaptive, starting at 2 ms; a mount uses 10 ms for files with
-    /// cached pages and for directories that it keeps changing]
+    /// Use a fixed minimum hold time for glocks, and fixed time slices of the same length [default: adaptive, starting
+    /// at 2 ms and 20 ms; a mount has a hold time of 10 ms for files with cached pages and for directories that it
+    /// keeps changing]
     #[arg(long, value_name = "MS", value_parser = milliseconds(0..=10_000), help_heading = PERFORMANCE)]
     pub(crate) hold_ms: Option<u64>,
     /// Accept node commands (gRPC), such as those of dlm node, on this address; port 0 picks a free port

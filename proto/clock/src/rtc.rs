@@ -2,6 +2,9 @@
 //!
 //! A hypervisor emulates the RTC from its host's time, so it may advance in a pause even if boot time and the time
 //! stamp counter do not. The RTC counts seconds and is slow to read, so a thread watches it.
+//!
+//! A pause is missed if its length is, to the second, a multiple of 15 minutes, because that looks like a change of
+//! time zone. It is also missed if the system's date is corrected before the thread next reads the clocks.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;

@@ -1,4 +1,5 @@
-//! Checks that every page, heading, file and function that the repository's Markdown documents name exists.
+//! Checks that every page, heading, file and function that the repository's Markdown documents name exists, and
+//! that the manual stays short and describes only the present version.
 
 use std::path::Path;
 
@@ -6,11 +7,10 @@ use glockwork_testing::repository;
 
 use super::{files, read, sources};
 
-const DESIGNS: [&str; 3] = [
-    "client/DESIGN.md",
-    "dlm-server/DESIGN.md",
-    "fs-node/DESIGN.md",
-];
+const MANUAL_WORDS_MAX: usize = 65_000;
+
+/// The pages whose prose may name versions of Glockwork.
+const VERSIONED: [&str; 3] = ["CHANGELOG.md", "docs/upgrading.md", "PROTOCOL.md"];
 
 fn documents() -> Vec<String> {
     let mut all = ["docs", "deploy", "tests/data"]
@@ -20,8 +20,20 @@ fn documents() -> Vec<String> {
     let names = top.map(|entry| entry.expect("an entry").file_name().display().to_string());
     all.extend(names.filter(|name| name.ends_with(".md")));
     all.push("tests/PROMISES.md".into());
-    all.extend(DESIGNS.map(String::from));
     all
+}
+
+/// Lists the manual: all Markdown files apart from those of the tests and the generated pages.
+fn manual() -> Vec<String> {
+    let mut pages = documents();
+    for directory in ["client", "common", "dlm-server", "fs-node", "proto"] {
+        pages.extend(files(directory, ".md"));
+    }
+    let others = ["tests/", "docs/reference/", "docs/matrix.md"];
+    pages.retain(|page| !others.iter().any(|it| page.starts_with(it)));
+    // Tools such as pytest leave their own files in hidden directories.
+    pages.retain(|page| !page.contains("/."));
+    pages
 }
 
 /// Reads a document without its code blocks.
@@ -73,6 +85,42 @@ fn the_book_has_every_page() {
     for page in files("docs", ".md") {
         assert!(book.contains(&format!("]({page})")), "{page} in SUMMARY.md");
     }
+}
+
+#[test]
+fn the_manual_keeps_to_its_limit_of_words() {
+    let count = |page: String| (read(&page).split_whitespace().count(), page);
+    let mut pages = Vec::from_iter(manual().into_iter().map(count));
+    pages.sort();
+    let words: usize = pages.iter().map(|(words, _)| words).sum();
+    assert!(pages.len() > 20, "the scan found the pages");
+    assert!(
+        words <= MANUAL_WORDS_MAX,
+        "the manual has {words} words; move a mechanism to its module's header: {pages:?}"
+    );
+}
+
+/// Returns whether a run of digits and dots has the form of a version of Glockwork. An IP address has more parts.
+fn is_our_version(number: &str) -> bool {
+    let parts = Vec::from_iter(number.trim_matches('.').split('.'));
+    matches!(parts[..], ["0", "1" | "2", _])
+}
+
+#[test]
+fn only_three_pages_name_versions_of_glockwork() {
+    let mut found = Vec::new();
+    for page in manual() {
+        if VERSIONED.contains(&page.as_str()) {
+            continue;
+        }
+        let text = prose(&page);
+        for number in text.split(|c: char| !c.is_ascii_digit() && c != '.') {
+            if is_our_version(number) {
+                found.push(format!("{page} names {number}"));
+            }
+        }
+    }
+    assert!(found.is_empty(), "move to docs/upgrading.md: {found:#?}");
 }
 
 #[test]
@@ -129,7 +177,7 @@ fn messages_and_comments_name_pages_that_exist() {
 #[test]
 fn the_architecture_names_code_that_exists() {
     let (mut functions, mut missing) = (0, Vec::new());
-    let text = prose("ARCHITECTURE.md") + &DESIGNS.map(prose).concat();
+    let text = prose("ARCHITECTURE.md");
     for code in text.split('`').skip(1).step_by(2) {
         let (path, function) = code.split_once(':').unwrap_or((code, ""));
         if !path.contains('/') || !(path.ends_with(".rs") || path.ends_with('/')) {

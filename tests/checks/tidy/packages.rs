@@ -1,5 +1,5 @@
-//! Checks the workspace's Cargo packages: that each imports what the table in ARCHITECTURE.md says, and that the
-//! product builds without the *laboratory*, the packages for benchmarks, test workloads and their reports.
+//! Checks the workspace's Cargo packages: that each imports what `imports.txt` says, and that the product builds
+//! without the *laboratory*, the packages for benchmarks, test workloads and their reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -17,7 +17,9 @@ const PURE_IMPORTS: [&str; 4] = ["bitflags", "crc", "hashbrown", "serde"];
 /// Kinds of packages. A package may import its own kind and earlier ones.
 const KINDS: [&str; 4] = ["library", "laboratory", "program", "test"];
 
-/// A row of ARCHITECTURE.md's table of packages.
+const IMPORTS: &str = "tests/checks/tidy/imports.txt";
+
+/// A line of [`IMPORTS`].
 struct Row {
     directory: String,
     /// An index into [`KINDS`].
@@ -26,24 +28,24 @@ struct Row {
 }
 
 fn table() -> BTreeMap<String, Row> {
-    let parse = |line: &str| {
-        let cells: Vec<&str> = line.split('|').map(str::trim).collect();
-        let ["", name, directory, kind, imports, _, ""] = cells[..] else {
-            return None;
-        };
+    let mut table = BTreeMap::new();
+    for line in read(IMPORTS).lines() {
+        if line.is_empty() || line.starts_with('#') {
+            continue;
+        }
+        let mut words = line.split_whitespace().map(String::from);
+        let name = words.next().expect("a name");
+        let directory = words.next().expect("a directory");
+        let kind = words.next().expect("a kind");
+        let kind = KINDS.iter().position(|known| *known == kind);
         let row = Row {
-            directory: directory.replace('`', ""),
-            kind: KINDS.iter().position(|known| *known == kind)?,
-            imports: imports
-                .split('`')
-                .skip(1)
-                .step_by(2)
-                .map(String::from)
-                .collect(),
+            directory,
+            kind: kind.expect("a known kind"),
+            imports: words.collect(),
         };
-        Some((name.replace('`', ""), row))
-    };
-    read("ARCHITECTURE.md").lines().filter_map(parse).collect()
+        table.insert(name, row);
+    }
+    table
 }
 
 fn cargo(arguments: &str) -> String {
@@ -83,12 +85,12 @@ fn imports_point_one_way() {
     assert_eq!(
         Vec::from_iter(table.keys()),
         Vec::from_iter(dependencies.keys()),
-        "ARCHITECTURE.md needs one row for each package"
+        "{IMPORTS} needs one line for each package"
     );
     for (name, mut imports) in dependencies {
         let row = &table[&name];
         imports.retain(|import| table.contains_key(import));
-        assert_eq!(imports, row.imports, "ARCHITECTURE.md's row for {name}");
+        assert_eq!(imports, row.imports, "{name} in {IMPORTS}");
         let manifest = read(&format!("{}Cargo.toml", row.directory));
         assert!(
             manifest.contains(&format!("name = \"{name}\"")),
@@ -101,6 +103,16 @@ fn imports_point_one_way() {
                 "{name} may not import {import}"
             );
         }
+    }
+}
+
+#[test]
+fn the_architecture_lists_every_package() {
+    let text = read("ARCHITECTURE.md");
+    let rows = text.lines().filter_map(|line| line.split('|').nth(1));
+    let names = String::from_iter(rows);
+    for name in table().keys() {
+        assert!(names.contains(&format!("`{name}`")), "{name} has no row");
     }
 }
 

@@ -18,7 +18,7 @@
 //! until the last action under it. An action after the next conflicting grant is a violation.
 //!
 //! A process that is suspended between checking its lock and writing will write late. That is an operation in flight
-//! (docs/guarantees.md), not a locking bug. To exclude it, the holder does both in [`Witness::moment`], and the test
+//! (docs/failures.md), not a locking bug. To exclude it, the holder does both in [`Witness::moment`], and the test
 //! suspends processes in [`Witness::still`].
 
 use std::collections::BTreeMap;

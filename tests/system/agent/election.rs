@@ -1,4 +1,4 @@
-//! Runs the leader election of docs/election.md, with one candidate and one observer in each of its three languages.
+//! Runs the leader election of docs/clients.md, with one candidate and one observer in each of its three languages.
 //! All candidates append their writes to one file, which the test plays to a store that checks fencing tokens.
 
 use std::fs;
@@ -246,7 +246,7 @@ async fn there_is_one_leader_at_a_time_and_the_observers_follow_it() {
 fn the_page_shows_the_tested_examples() {
     let read = |path| fs::read_to_string(repository(path)).unwrap();
     let (page, rust) = (
-        read("docs/election.md"),
+        read("docs/clients.md"),
         read("tests/tools/src/bin/election.rs"),
     );
     assert!(page.contains(&read("client/examples/election.sh")));

@@ -240,7 +240,7 @@ async fn the_manuals_python_instructions_work_without_root() {
     if !has_program("root", "unshare -n true") {
         return;
     }
-    let manual = fs::read_to_string(repository("docs/other-languages.md")).unwrap();
+    let manual = fs::read_to_string(repository("docs/clients.md")).unwrap();
     let block = |kind: &str| {
         manual
             .split(kind)
@@ -274,7 +274,7 @@ async fn the_manuals_python_instructions_work_without_root() {
 
 #[tokio::test]
 async fn the_manuals_examples_and_the_packages_messages_are_up_to_date() {
-    let manual = fs::read_to_string(repository("docs/other-languages.md")).unwrap();
+    let manual = fs::read_to_string(repository("docs/clients.md")).unwrap();
     let [python_example, go_example] = ["py", "go"]
         .map(|end| fs::read_to_string(repository(format!("client/examples/hold.{end}"))).unwrap());
     assert!(manual.contains(&python_example));

@@ -1,5 +1,51 @@
 //! Checks whether the machine has a feature that a test needs, such as a tool or a privilege. If not, the test prints a
-//! notice and returns. It fails instead if `GLOCKWORK_REQUIRE` names the feature. CONTRIBUTING.md lists the features.
+//! notice and returns. It fails instead if `GLOCKWORK_REQUIRE` names the feature.
+//!
+//! # Features
+//!
+//! - `uffd` needs a userfaultfd. Tested with it: nodes in system tests.
+//! - `gfs2-utils` needs the package gfs2-utils, and permission to mount. Tested with it: checking volumes with
+//!   `fsck.gfs2`.
+//! - `mount`, `loop` need blkid, and permission to mount and to make loop devices. Tested with it: a full disk; several
+//!   hosts on one volume.
+//! - `fuse` needs `/dev/fuse`, fuse3, and permission to mount. Tested with it: mounts.
+//! - `fusermount` needs a set-user-ID `fusermount3`. Tested with it: mounting without root.
+//! - `fio`, `io_uring`, `sqlite3`, `postgresql`, `git`, `acl`, `pjdfstest`, `fsx` need the program of the same name;
+//!   pjdfstest and fsx are Rust crates. Tested with it: programs on mounts.
+//! - `python3`, `lmdb` need Python 3.10 or later, and its module `lmdb`. Tested with it: sizes, file handles and LMDB
+//!   on two mounts.
+//! - `linux-6.6` needs Linux 6.6 or later. Tested with it: `SIGBUS` under `fs-node exec`.
+//! - `linux-6.18` needs Linux 6.18 or later. Tested with it: evicting a mount's unused inodes.
+//! - `bpf` needs root, and a kernel with BTF that lets BPF programs trace its functions. Tested with it: direct reads
+//!   into a mapping that lose their data.
+//! - `cgroup` needs permission to make a memory cgroup. Tested with it: a daemon with little memory.
+//! - `overlay` needs overlayfs. Tested with it: overlays with a layer on a mount.
+//! - `strace` needs strace, and permission to attach it to a process. Tested with it: syncs that fail or hang.
+//! - `netns` needs iproute2, and permission to make network namespaces. Tested with it: link-local addresses; the
+//!   availability test.
+//! - `nftables` needs `nft`, and permission to make network namespaces. Tested with it: a firewall that limits TCP
+//!   segments.
+//! - `old-kernel` needs qemu-system-x86, busybox, e2fsprogs, and Debian's 6.1 cloud `vmlinuz` in
+//!   `GLOCKWORK_OLD_KERNEL`. Tested with it: the oldest kernel; a paused virtual machine.
+//! - `old-modules` needs all of `old-kernel`, `libdlm-dev` and `lvmlockd`, and that kernel's `watchdog.ko`,
+//!   `softdog.ko`, `dm-mod.ko`, `fuse.ko`, `loop.ko` and `virtio_blk.ko` with the modules that it needs in the
+//!   directory `$GLOCKWORK_OLD_KERNEL.modules`. Tested with it: the agent's watchdog and stop command; two mounts on
+//!   the oldest kernel; a virtual machine on a mount.
+//! - `systemd` needs `systemd-analyze`. Tested with it: the units' system call filters.
+//! - `fence-agents` needs the package fence-agents. Tested with it: a node that `fence_dummy` fences.
+//! - `debhelper` needs the package debhelper. Tested with it: the Debian packages.
+//! - `openssl` needs the `openssl` command. Tested with it: the manual's example for two hosts.
+//! - `prometheus` needs Prometheus, `promtool` and `curl`. Tested with it: the alerts and the metrics' format.
+//! - `chromium` needs Chromium. Tested with it: the lock server's page.
+//! - `libdlm-dev`, `root` need the package libdlm-dev and a C compiler; permission to act as another user. Tested with
+//!   it: C programs on our libdlm; file handles and capabilities.
+//! - `lvmlockd` needs lvm2-lockd, loop devices, and permission to mount. Tested with it: shared LVM.
+//! - `python` needs `pip install './client/python[grpc]' pytest gevent eventlet`, for `python3` or the interpreter in
+//!   `GLOCKWORK_PYTHON`. Tested with it: the Python package and example.
+//! - `go` needs Go, with Debian's gRPC and protobuf packages for it. Tested with it: the Go example.
+//! - `redis-server` needs Redis. Tested with it: the benchmark's client for Redis.
+//! - `grpcurl` needs grpcurl. Tested with it: the manual's query of the lock graph.
+//! - `docker` needs a Docker engine and Compose. Tested with it: the demo and the cluster in containers.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

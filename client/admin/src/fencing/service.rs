@@ -1,4 +1,7 @@
 //! The gRPC service of the container fencer, which receives requests to kill a dead session's containers.
+//!
+//! Completed fences are remembered only in memory. If the container fencer restarts and the leader repeats a request,
+//! it may stop a node that it has already fenced.
 
 use std::io;
 use std::net::SocketAddr;

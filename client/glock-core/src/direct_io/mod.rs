@@ -35,6 +35,18 @@
 //! ends, so every lock cycle either adds a lock to the set or strengthens a lock. An I/O whose buffers lie in k
 //! mappings therefore needs at most 2k lock cycles. It needs at most k if all accesses are of one kind, as they are
 //! within one read or write.
+//!
+//! The steps of bcachefs's method are in these functions. `Pass` is in `fs-node/filesystem/src/io/direct/pass.rs`.
+//!
+//! | step | function |
+//! |---|---|
+//! | record the locked file in `faults_disabled_mapping` | `LockSet::new` |
+//! | read that record in the page-fault handler | `Pass::page` |
+//! | order the locks by inode number | `Key::new` |
+//! | detect a fault on the target itself, or a lock that is out of order | `ordered::page` |
+//! | send the trylock | `Pass::attempt` |
+//! | cycle the locks | `try_cycle::cycle`, `ordered::cycle` |
+//! | retry the I/O | `Pass::locked` |
 
 mod action;
 pub mod buffered_write;

@@ -9,6 +9,9 @@
 //! After two direct streams have failed, the session alternates between relayed and direct attempts. While a stream is
 //! relayed, the session sends a probe directly to the master with each keepalive. It switches back to a direct stream
 //! when three consecutive probes have received a reply in time.
+//!
+//! Moving the slot instead would not do. There may be no server that all clients can reach, and one client's network
+//! problem should not disturb the other clients.
 
 use dlm_core::Tick;
 use dlm_core::cluster::Endpoint;

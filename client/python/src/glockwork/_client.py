@@ -6,6 +6,9 @@ restart of the agent, and reads for callers that wait long.
 
 An exception from a signal handler can stop a caller at any point. So a caller first records in its `Stream` what it
 wants, and only then acts. The background thread completes whatever is missing, and every step is safe to repeat.
+
+A caller also waits for the reply to its release. Not waiting would be faster, but a trylock on another host could then
+fail after the block has ended.
 """
 
 from __future__ import annotations

@@ -86,7 +86,11 @@ class _Grant(Stream):
         return 0.0
 
     def check(self) -> None:
-        """Raises LockLost unless this process still holds the lock."""
+        """Raises LockLost unless this process still holds the lock.
+
+        A process that was stopped for longer than a lease keeps its lock. This call then waits up to 2 s for the agent
+        to confirm that.
+        """
         if self.remaining():
             return
         if os.getpid() != self._client.process:
@@ -339,6 +343,13 @@ class _Holder(Generic[_Held]):
 
 class hold(_Holder[Lock]):
     """Waits for a lock, and holds it until the block ends. Use it in `with`, in `async with`, or as a decorator.
+
+    However short the timeout is, the agent has at least 1.5 s to reply, and a request is repeated for at least a second
+    while the servers recover. Without a timeout, `hold` logs a warning after 20 s, and fails at once only if the
+    agent's directory does not exist.
+
+    If a decorated function returns a coroutine, a generator or a context manager without public attributes, the lock is
+    released after the call, and is taken again while that object is in use.
 
     Args:
         name: The lock's name, 1 to 64 bytes.

@@ -11,6 +11,9 @@
 //! Because the disk is updated first, the correct disk is never behind the record. That holds after a crash between
 //! steps 2 and 3, and also if `force-single` reverts the record to an older state. Programs that do not know about
 //! generations change neither counter.
+//!
+//! The records are stored in Raft because local files would become outdated while a host is switched off, and a host
+//! needs a Raft leader in order to mount anyway.
 
 use glockwork_proto::wire::VolumeRecord;
 

@@ -29,6 +29,9 @@ impl ClusterState {
     /// Returns the hosts whose fence agents have reported them as off while they were running. Such an agent would
     /// report success without stopping its host. The names come only from the servers' settings.
     ///
+    /// The list is in the log because the evidence is the host's lease renewals, which no later leader could find again
+    /// after the host has died.
+    ///
     /// A server of 0.1.4 ignores this list, so it may differ between replicas. Nothing else in the state depends on it.
     #[must_use]
     pub const fn distrusted(&self) -> &BTreeSet<String> {

@@ -22,6 +22,9 @@
 //! masters already know that it is absent too, and ignore its requests.
 //!
 //! All times are in the coordinator's counted time (see `coordinator.rs`).
+//!
+//! The masters never report waiting requests on their own initiative. So while all sessions are healthy, waiting for a
+//! lock causes no extra messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -6,6 +6,8 @@
 //!
 //! A report only delays a fence and never replaces it, so a lost report costs at most an unnecessary fence. For that
 //! reason the reports are not replicated.
+//!
+//! A report cannot replace the fence, because it may come from a clone whose original is still writing.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

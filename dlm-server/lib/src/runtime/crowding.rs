@@ -1,5 +1,5 @@
 //! Warns the operator if the session lease is too short for the number of sessions: after a server fails, they might
-//! not all renew it in time. docs/scale.md has the measurement.
+//! not all renew it in time. "Scale" in docs/performance.md has the measurement.
 
 use tracing::warn;
 

@@ -6,6 +6,9 @@
 //!
 //! One fault never waits for another, because a faulting thread holds no glock. The node's own reads and writes ensure
 //! this: they never let the kernel fault on their buffers.
+//!
+//! The handler releases its hold on the glock before it wakes the faulting thread. Otherwise the thread's next
+//! operation could conflict with the hold that was taken for its own fault.
 
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, PipeReader, PipeWriter};

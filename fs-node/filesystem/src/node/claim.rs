@@ -1,4 +1,8 @@
 //! Uses cluster locks to give a role to one node at a time, and to publish a node's name and address.
+//!
+//! The locks take the place of a registry. A listing of the nodes' lockspace finds the live nodes by the locks that are
+//! named after their addresses. The lock on a node's name makes a restarted node wait until its predecessor has been
+//! fenced.
 
 use std::time::Duration;
 

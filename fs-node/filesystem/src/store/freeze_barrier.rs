@@ -2,6 +2,10 @@
 //!
 //! No node may write to a frozen volume. So a thread enters a barrier before it changes anything, and waits there while
 //! the barrier is closed. `node/freeze.rs` closes the barriers during a freeze, and opens them at the thaw.
+//!
+//! The first barrier to close blocks operations that may remove an inode's last name, the second blocks allocations,
+//! and the third blocks all changes. In this order, no step of a freeze needs an operation that an earlier step has
+//! blocked.
 
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::{self, ThreadId};

@@ -9,6 +9,9 @@
 //! The sectors lie before the superblock, where gfs2 stores nothing. The record cannot be kept in the node's journal,
 //! for two reasons: a node releases its journal before it closes its session, and the fence would begin before a
 //! starting node had read all journals.
+//!
+//! The record is needed only if no lock server receives the closing message, but the node always writes it. The node
+//! cannot know the outcome in advance, and after it has sent the message, it has no lease under which it could write.
 
 use std::io;
 

@@ -10,6 +10,7 @@ use super::{Filesystem, QuotaMode};
 use crate::error::IoError;
 use crate::volume::GROUPS_AT_ONCE;
 
+/// The largest part of the volume's reserve on which one node relies for the holes that its kernel caches.
 const SHARE_BYTES_MAX: u64 = 128 << 20;
 
 /// How many groups a measurement of the reserve reads while the volume has other space.

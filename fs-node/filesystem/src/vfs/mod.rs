@@ -5,6 +5,10 @@
 //! ([`gathering`]). An operation's changes form one transaction ([`change`]). It reads each block under the glock that
 //! covers it, from a cache that is invalidated with the glock ([`objects`]).
 //!
+//! Background work does not get an unresponsive node declared dead. Updating an access time, prefetching, looking for a
+//! free journal or resource group, publishing the free space and freeing removed files all do without that node's
+//! glocks.
+//!
 //! The less obvious modules: `groups` chooses resource groups, `numbers` keeps the `statfs` counts, `orphans` frees
 //! unlinked inodes, `tail` zeroes the space past a file's end, `through` does I/O that bypasses the node's page cache,
 //! and `vital` *withdraws* the node (stops its use of the volume) if an essential thread panics.

@@ -1,5 +1,8 @@
 //! Writes to regular files. Stuffed data (stored in the inode's block) and journaled data go through the journal. Other
 //! data goes through the node's page cache, or directly to the device.
+//!
+//! A page becomes dirty only once its disk block is known, and block maps change atomically. Otherwise data that one
+//! task writes during another task's commit might never reach the volume.
 
 use std::ops::Range;
 

@@ -7,6 +7,9 @@
 //!
 //! Only one flush runs at a time. All threads that need a flush in the meantime share the next flush, as in a
 //! database's group commit.
+//!
+//! Before a glock goes to another node, its blocks are flushed and written back, and the journal's copies of them are
+//! *revoked*, which tells a replay to skip them. Otherwise a later replay could overwrite the other node's changes.
 
 use std::collections::BTreeSet;
 use std::io;

@@ -21,6 +21,11 @@
 //!
 //! An append is *misplaced* if it is written at a different offset than the kernel chose, because another node had
 //! changed the file's size. The kernel then computes a wrong size from the reply.
+//!
+//! # Kernel assumptions
+//!
+//! An append holds the inode lock until it has sent its last request. Otherwise two long records could be interleaved.
+//! Test: `a_record_of_any_shape_stays_whole`.
 
 use super::event::{Output, Route, Write};
 use super::last_page::PAGE;

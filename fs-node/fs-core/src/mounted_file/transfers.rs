@@ -31,6 +31,10 @@
 //! The last functions in this file report events to `last_page.rs`. When a newer kernel writes back a file's last page,
 //! it zeroes the part past the cached size. The data that an extending write has copied there is therefore *exposed* to
 //! zeroing until the size has grown.
+//!
+//! The first of the five cases arises when a read waits for a lower size with its page locked, while a writer holds the
+//! inode lock and waits for that page. The daemon breaks this deadlock by lowering the size without the inode lock, and
+//! the write fails with `EINTR`. Serving the read with the old size instead would return zeros without any error.
 
 use alloc::vec::Vec;
 use core::ops::Range;

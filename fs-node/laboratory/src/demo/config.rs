@@ -105,7 +105,8 @@ pub struct DemoArgs {
     /// Print one JSON document instead of the table
     #[arg(long)]
     pub(super) json: bool,
-    /// Use a fixed minimum hold time for glocks [default: adaptive, starting at 2 ms]
+    /// Use a fixed minimum hold time for glocks, and fixed time slices of the same length [default: adaptive, starting
+    /// at 2 ms and 20 ms]
     #[arg(long, value_name = "MS", value_parser = milliseconds(0..=10_000))]
     hold_ms: Option<u64>,
     /// Use this hold rule for the whole demo. The rule decides how long a node keeps a glock that another node wants:

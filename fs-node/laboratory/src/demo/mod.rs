@@ -9,7 +9,11 @@
 //! 3. If asked to, it stress-tests each policy with two workloads, called *groups*. In `cross` the buffers map other
 //!    files, and in `same-file` they map the file itself or are private.
 //!
-//! It leaves no process or temporary file behind.
+//! Like `get_user_pages`, an I/O calls the page-fault path directly for each missing page of its buffer, so the demo
+//! also runs without userfaultfd. When a run's time is up, the nodes finish their current I/O through a bounce buffer,
+//! so that even a livelocked run ends and can be verified.
+//!
+//! The demo leaves no process or temporary file behind.
 
 mod child;
 pub(crate) mod cluster;

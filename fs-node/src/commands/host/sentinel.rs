@@ -14,6 +14,11 @@
 //! If the daemon is unresponsive when its lease is about to end, the sentinel invalidates the inodes too. Programs then
 //! wait for the daemon, as in a pause. But a dirty or locked page blocks the invalidation, and leaves the rest of its
 //! file cached. If the daemon is stopped, only the abort can end that.
+//!
+//! # Kernel assumptions
+//!
+//! An invalidation that is blocked on a page continues after the connection has been aborted. Otherwise the rest of
+//! that file would stay readable after its daemon's death. Test: `nothing_stays_cached_after_the_daemon_is_killed`.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};

@@ -25,6 +25,7 @@ use crate::commands::host::daemons::peer_uid;
 pub(crate) const LIST: u8 = b'l';
 pub(crate) const FOLLOW: u8 = b'f';
 
+/// The most `fs-node requests` commands that may run on one mount at once. A further command fails.
 pub(crate) const REQUEST_READERS_MAX: usize = 8;
 
 /// How long a listing waits for the servers to name the holders of locks.

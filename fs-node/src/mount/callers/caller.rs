@@ -4,6 +4,7 @@
 //! This information is not always available. For example, a request carries no thread id if the thread is outside the
 //! daemon's PID namespace. The daemon therefore uses the information only as a hint, to save time or to avoid an error.
 //! Neither the correctness of a reply nor the end of a wait may depend on a hint.
+//! `../kernels/last_page.rs` is an exception, because it restores a write's zeroed bytes from the caller's memory.
 //!
 //! Reading some files in `/proc` takes kernel locks, which a program may hold while it waits for the daemon. For other
 //! programs, this module therefore reads only `status`, `schedstat` and `comm`, which need no such lock.

@@ -15,6 +15,15 @@
 //! write-back. The kernel numbers its requests in order, and a thread pins a buffer only after it has sent its previous
 //! request. So a read is safe unless some file has lost pages that were written back after the thread's previous
 //! request. An unsafe read fails, unless `/proc` shows that its buffer lies elsewhere.
+//!
+//! # Kernel assumptions
+//!
+//! - If the daemon replies to an `O_DIRECT` read with no data, the kernel repeats the read through its page cache. That
+//!   is how the daemon protects the reads that do not come here. Otherwise a program would see a premature EOF. Test:
+//!   `fio_crosses_with_libaio`.
+//! - Pinning a page as the buffer of a read marks the page dirty, and the kernel numbers its requests in order.
+//!   Otherwise a read into a shared mapping could lose its data without an error. Test:
+//!   `an_unseen_read_into_a_shared_mapping_has_its_bytes_or_is_refused`.
 
 use std::ops::Range;
 use std::sync::mpsc::channel;

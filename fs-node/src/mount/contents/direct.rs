@@ -10,6 +10,10 @@
 //!
 //! After a direct write, a cached page would still have the old data. So a write first waits in its file's state
 //! machine (`machine.rs`) until the kernel caches none of the write's pages.
+//!
+//! Asynchronous direct I/O is not the default, because a direct read can lose its data if its buffer is a mapping of
+//! the volume (`buffers.rs`). By default, the daemon prevents that with an empty reply, which makes the kernel repeat
+//! the read through its page cache. That does not work for an asynchronous read.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -5,6 +5,15 @@
 //! cached. This is called a *loan*. Pages are invalidated for two purposes. A *recall* invalidates all pages and ends
 //! the loan, because another node wants the glock. A *repair* invalidates the pages that may lack the data of one of
 //! this node's own writes.
+//!
+//! # Kernel assumptions
+//!
+//! - An invalidation unmaps a page and writes it back before it drops the page. Otherwise a recall would lose data that
+//!   programs have stored through a mapping. Test: `atomic_additions_all_count`.
+//! - If a repair stalls, it is waiting for a page that the writer itself keeps locked until its reply, so the daemon
+//!   replies early. A repair counts as stalled if its thread is asleep while the file has no other request, or has been
+//!   asleep for a second. If it were waiting for something else, a read could briefly see the old data. Test:
+//!   `writes_and_stores_share_a_page`.
 
 use std::mem::take;
 use std::ops::Range;

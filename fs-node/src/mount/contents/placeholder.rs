@@ -12,6 +12,11 @@
 //! has gone to sleep, or has used some CPU time since the reply. A thread that finds valid attributes in the cache sends
 //! no request, but does not sleep between its two steps either. The daemon allows it [`CACHED_GRACE`] after the
 //! invalidation. For a file that keeps passing between nodes, the kernel may not cache attributes at all.
+//!
+//! # Kernel assumptions
+//!
+//! `stat` and `lseek` do not sleep between their check of the cached attributes and their reading of the cached size.
+//! Otherwise a program could get the placeholder as a file's size. Test: `no_program_sees_the_placeholder`.
 
 use std::sync::Arc;
 use std::thread::sleep;

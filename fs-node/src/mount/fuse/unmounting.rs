@@ -4,6 +4,13 @@
 //! the unmount returns. The crate `fuser` serves that request only after every handler has returned, and tells us
 //! nothing before. However, our spare threads sleep inside their handlers (`connection/readers.rs`), so the unmount
 //! would wait for ever. A thread therefore watches for the unmount, and then wakes the spare threads.
+//!
+//! # Kernel assumptions
+//!
+//! The kernel sends `FUSE_DESTROY` only to mounts of the types `fuseblk` and `virtiofs`, and `umount` waits for the
+//! reply. If the kernel sent that request to other mounts too, their `umount` would hang. Tests:
+//! `an_unmount_returns_after_the_flush`, `sigint_and_sigterm_unmount_and_keep_the_data_of_open_files`,
+//! `every_kind_of_unmount_ends_the_daemon_the_helper_and_the_loop_device`.
 
 use std::fs::File;
 use std::sync::Arc;

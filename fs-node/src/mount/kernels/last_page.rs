@@ -12,6 +12,12 @@
 //! ([`fs_core::mounted_file::LastPage`]). If any of those bytes is zero, the daemon finds the writer's system
 //! call in `/proc`, and reads the original bytes from the call's buffer. If that is not possible, the write fails with
 //! `EINTR`, unless the page's state proves that no write-back has zeroed it.
+//!
+//! # Kernel assumptions
+//!
+//! The write-back zeroes the part of the last page past the cached size, and nothing else. If the kernel zeroed other
+//! bytes too, a write that extends the file could put zeros on the volume. Test:
+//! `a_write_back_zeroes_no_write_behind_the_end`.
 
 use std::ops::Range;
 use std::os::fd::BorrowedFd;

@@ -11,6 +11,28 @@
 //! | since 6.17 | The write-back of a file's last page zeroes a concurrent write past EOF. | `last_page.rs` |
 //! | all so far | FUSE requests do not show `RWF_APPEND`. | `append_flag.rs` |
 //! | all so far | After a failed direct write, the kernel truncates the file to its cached size. | `rollbacks.rs` |
+//!
+//! The kernel also generates requests from its cached attributes, which another node may have made stale. Applied
+//! literally, such a request would undo the other node's change. Linux 6.1, 6.12 and 7.2 send these:
+//!
+//! - After a direct write past the cached size has failed, the kernel truncates the file to that size. The daemon
+//!   ignores the request (`rollbacks.rs`).
+//! - An append writes at the cached size. The daemon writes at the real EOF instead (`append_flag.rs`).
+//! - The write-back of a mapping's dirty page extends up to the cached size. The daemon forces the write-back before
+//!   another node gets the file.
+//! - Once the kernel has marked an inode dirty, it sets the cached timestamps. The daemon keeps the modification time
+//!   that is on the volume.
+//! - A write, a truncation or a `chown` removes the setuid and setgid bits. The daemon clears the bits in the mode that
+//!   is on the volume.
+//!
+//! # Kernel assumptions
+//!
+//! The mount also relies on details of Linux's FUSE implementation that a later kernel could change. Each module states
+//! its own assumptions under this heading, with the consequence if one were false, and the test in
+//! `fs-node/tests/mount/` that covers it. To list those modules, run `git grep -l 'Kernel assumptions'`.
+//!
+//! The assumptions were checked against the sources of Linux 6.1 and 7.2. The test `two_mounts_pass_on_an_old_kernel`
+//! also runs the consistency checker for two mounts on Linux 6.1.
 
 mod append_flag;
 pub(super) mod last_page;

@@ -12,6 +12,11 @@
 //! That is not possible if `/proc` does not show the first attempt, and a short read with many small buffers is split
 //! too. So the daemon also treats consecutive requests of one thread as a *run*, which may be one read. If a run ends
 //! short, a request that goes back into the run may be its repetition, and fails too.
+//!
+//! # Kernel assumptions
+//!
+//! If the repetition fails, `io_uring` returns the bytes that it already has. If it reported the error, a read that
+//! crosses EOF would fail. Test: `every_read_and_write_around_the_end_is_like_a_local_one`.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,8 @@
 //! The result of a request that gives the kernel a dentry.
+//!
+//! On a shared volume, such a reply does not let the kernel cache the inode's attributes. The kernel ignores an
+//! invalidation for an inode that it has not set up yet, so the attributes could stay cached after another node has
+//! changed them. READDIRPLUS is unsupported for the same reason, so `ls -l` needs two requests for each file.
 
 use std::sync::Arc;
 use std::time::Duration;

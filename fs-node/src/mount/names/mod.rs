@@ -8,6 +8,10 @@
 //! | `scans.rs` | Prefetches inodes for a program that works through a directory listing. |
 //! | `victims.rs` | Keeps the kernel from marking a directory as removed that another node has only moved. |
 //! | `unlinked.rs` | Decides when to free an inode that has lost its last name. |
+//!
+//! overlayfs revalidates only the first name of a file in its upper layer. So if one hard link of a file in use is
+//! replaced, the other links fail with `ESTALE`. The daemon cannot prevent that, and libfuse's `passthrough_ll` fails
+//! in the same way.
 
 mod creation;
 pub(super) mod directories;

@@ -24,6 +24,19 @@
 //! The helper is a separate process, so that a daemon that is dead, or stopped with nothing to flush, does not block
 //! `sync` on the whole host (`unflushed.rs`, `stand_in.rs`). This file is the daemon's side: it starts the helper and
 //! replies to it.
+//!
+//! The page is always dirty because making it dirty at the mount's first change would add work to the request path, and
+//! a race with a concurrent `sync`.
+//!
+//! # Kernel assumptions
+//!
+//! - `sync` writes back every open block device and waits for it, and `syncfs` does so for the device of its mount.
+//!   Otherwise they would return before the changes are durable. Tests: `syncfs_makes_all_changes_durable`,
+//!   `sync_flushes_and_waits_only_for_unflushed_changes_on_an_old_kernel`.
+//! - Before Linux 6.16, both calls first queue the write-backs of the mount's dirty pages. Since Linux 6.18, they send
+//!   SYNCFS to a `fuseblk` mount. Newer kernels only wake the flusher thread, so the daemon writes each mapped file
+//!   back itself (`contents/write_backs.rs`). If a kernel did neither, `sync` would miss stores into mappings. Test:
+//!   `another_users_sync_makes_stores_durable`.
 
 pub(crate) mod cgroups;
 pub(super) mod fuse_device;

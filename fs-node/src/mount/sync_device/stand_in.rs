@@ -9,6 +9,15 @@
 //! The helper cannot look at a request without taking it from the daemon for good. So it reads a request only if the
 //! kernel's counts show that every waiting request is a SYNCFS. If other requests wait too, so does `sync`. Should the
 //! helper take another request nevertheless, it aborts the connection, like `umount -f`.
+//!
+//! There are two simpler ways. If the mount refused SYNCFS, only one of several callers of `syncfs` would get an error.
+//! If the helper aborted the connection, it would end a mount that can still continue.
+//!
+//! # Kernel assumptions
+//!
+//! A thread in `sync` or `syncfs` sleeps interruptibly only while it waits for the reply to SYNCFS. The helper counts
+//! such threads. If the count were too high, the helper could take another request, and would then abort the mount.
+//! Test: `the_helper_leaves_other_requests_to_the_daemon`.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};

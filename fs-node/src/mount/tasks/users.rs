@@ -2,6 +2,9 @@
 //! killed, and so that reports can name the program.
 //!
 //! A task records only a thread id and a file's link. Program names and paths are resolved on demand.
+//!
+//! A task that waits for a glock checks in `/proc` whether its program was killed. FUSE's interrupts are not enough:
+//! the kernel sends only one for each request, for any signal, and none for asynchronous I/O.
 
 use std::collections::{HashMap, VecDeque};
 

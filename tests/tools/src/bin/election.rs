@@ -1,4 +1,4 @@
-//! The Rust example of docs/election.md. Run it as `election ADDRESS`, or as `election observe`.
+//! The Rust election example of docs/clients.md. Run it as `election ADDRESS`, or as `election observe`.
 
 use std::error::Error;
 use std::time::Duration;

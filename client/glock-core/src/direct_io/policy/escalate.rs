@@ -4,6 +4,9 @@
 //! On a fast link, the pages that `nofault` has faulted in are usually still there when it retries, and the I/O never
 //! waits for one glock under another. On a slow link, another node takes those pages away first, which is how `nofault`
 //! livelocks. So after the first such round, the I/O continues as `ordered`, which keeps the glocks of its buffer.
+//!
+//! Under gfs2's hold rule, this policy can starve a writer on a slow link. The node that takes its glocks in order
+//! loses its own glock, because that glock's hold time runs out while the node waits for the other glock.
 
 use alloc::vec::Vec;
 

@@ -3,6 +3,7 @@
 //!
 //! A policy is one file in this directory, which defines its [`Rules`], and one variant in `../policies.rs`. The
 //! command lines, the gRPC service, the benchmarks, the reports and the model checks all follow from that list.
+//! ARCHITECTURE.md has the steps to add a policy.
 
 mod block;
 mod escalate;

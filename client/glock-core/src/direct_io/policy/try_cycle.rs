@@ -8,6 +8,9 @@
 //! This policy differs from bcachefs in three ways. Locks are ordered by volume and inode number, not by address. A
 //! buffer page may be pinned only while its file's lock is held, so the I/O submits its pinned pages to the device
 //! before it waits for another lock. The number of lock cycles without progress is limited.
+//!
+//! Without that limit, two crosswise I/Os still finish, because one of them may wait. But if two I/Os both map a file
+//! with a lower number than their targets, each can make the other's trylock fail for ever.
 
 use alloc::vec::Vec;
 

@@ -3,8 +3,8 @@
 //!
 //! ```toml
 //! [workload]                 # all optional; command-line flags take precedence
-//! policy = "ordered"         # block, nofault, try-cycle, ordered
-//! group = "cross"            # cross, same-file, counters, mixed
+//! policy = "ordered"         # as for --policy
+//! group = "cross"            # as for --group
 //! seconds = 30
 //! tasks = 2
 //! files = 6

@@ -10,6 +10,9 @@
 //!
 //! If the command is the whole job, it has the terminal from the start. In a pipeline or script, the terminal goes to
 //! the process group that was last stopped for using it, so that a pager gets its keys and a script gets Ctrl-C.
+//!
+//! If both the command and another process of a script read from the terminal, the shell may report the script as
+//! stopped, and `fg` continues it. Without a terminal there is no front, and SIGTSTP does not stop `dlm lock`.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;

@@ -15,8 +15,8 @@
 //!
 //! After TERM the command has [`TERM_TO_KILL`] to exit, but never past the session's end.
 //!
-//! Both signals go to all descendants, but TERM skips those to which `dlm lock` has already forwarded a TERM. Only a command that has finished undisturbed may leave processes behind, and
-//! only outside its process group.
+//! Both signals go to all descendants, but TERM skips those to which `dlm lock` has already forwarded a TERM. Only a
+//! command that has finished undisturbed may leave processes behind, and only outside its process group.
 
 use std::time::Duration;
 

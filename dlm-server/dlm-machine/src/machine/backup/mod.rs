@@ -26,6 +26,12 @@
 //!    declared lost before that entry, it has already dropped its copies. Only a final copy is exempt from this rule.
 //!
 //! Without a usable copy, the slot waits for the session's claims, or until the session's locks are released.
+//!
+//! Releases are copied synchronously too. A copy that kept released locks would still exclude conflicts, but a stale
+//! shared lock would pass its old fencing token on to new holders, and make an outdated value block count as valid.
+//!
+//! The copies are not stored in Raft, which would cost two disk syncs for each lock. They are not hashed into a Bloom
+//! filter either, because a filter saves a message exactly as often as it blocks an unrelated lock.
 
 mod feed;
 mod fetching;

@@ -1,5 +1,8 @@
 //! Finds this host's paths to a shared disk, and sends persistent reservation commands over them. Commands go to each
 //! path directly, because a multipath map fails a call if one path is down.
+//!
+//! With Linux's iSCSI target, registering a key on a path that has logged in again can delay the first write of the
+//! next mount by a few seconds.
 
 use std::fs::{self, File};
 use std::io;

@@ -7,6 +7,9 @@
 //! To remove stale keys, a node must know which keys are still in use. So each node holds a lock that is named after
 //! its key, in the nodes' lockspace ([`nodes_lockspace`]), from before it registers until its session ends. A key whose
 //! lock is free therefore belongs to no live node of the cluster, and never will again.
+//!
+//! Only a host that has a key can remove another key. So the node that replays a dead node's journal also removes the
+//! dead node's key, and the lock servers need to know nothing about reservations.
 
 use std::io;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};

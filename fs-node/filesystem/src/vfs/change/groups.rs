@@ -2,6 +2,10 @@
 //!
 //! Waiting for a group that another node holds is slow, so the search for free space runs in several passes, and begins
 //! with trylocks. An operation's *goal* is the block near which it wants to allocate.
+//!
+//! The search also reads the headers of groups without their glocks, and samples the whole volume, first coarsely and
+//! then in finer steps. Those headers are only hints, so the node locks every group before it returns `ENOSPC`, but in
+//! no other case.
 
 use std::time::Duration;
 

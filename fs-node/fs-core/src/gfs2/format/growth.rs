@@ -1,7 +1,7 @@
 //! Grows a gfs2 volume: lays out new resource groups (regions with their own allocation bitmap) after its end.
 //!
 //! Their headers and bitmaps lie outside the volume, so the caller writes them directly. One transaction then adds
-//! their entries to the index, and their blocks to the statfs counts.
+//! their entries to the index, and their blocks to the statfs counts. New groups are not aligned to RAID stripes.
 
 use alloc::vec::Vec;
 

@@ -3,6 +3,9 @@
 //!
 //! The programs need root and the kernel's BTF, and some kernels refuse them. The mount then logs a warning, and runs
 //! without them.
+//!
+//! The kernel limits the programs on one function, so it accepts them for about 38 mounts on a host. `bpftool prog`
+//! lists them with names that begin with `glockwork_`.
 
 mod assembler;
 mod directory_locks;
