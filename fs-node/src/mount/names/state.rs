@@ -38,7 +38,7 @@ impl Default for Dentries {
 /// How many inodes may be prefetched for each one that is used.
 const CREDIT_PER_NAME: usize = 4;
 
-/// The most inodes that are prefetched for a thread that uses the files of a listing one by one, as `ls -l` does.
+/// The most inodes that are prefetched for a thread that uses a directory's files one by one, as `ls -l` does.
 pub(super) const AHEAD_MAX: usize = 256;
 /// After this many removals in a row, the daemon assumes that the thread will also remove the remaining files.
 const REMOVALS_MIN: u32 = 4;
