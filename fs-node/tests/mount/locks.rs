@@ -217,13 +217,18 @@ fn flock_follows_linux(stage: &Stage, [mut one, mut far, mut near]: Three) {
 fn one_waiter_of_a_deadlock_gets_edeadlk(_: &Stage, [mut one, mut far, _]: Three) {
     one.does("open g, set f w 5 1");
     far.does("open g, set g w 5 1");
-    let waits = |mut program: Program, order| {
+    assert_deadlock((one, "wait g w 5 1"), (far, "wait f r 0 9"));
+}
+
+/// Checks that one of two waits fails with `EDEADLK`, and that the other is granted once that program has exited.
+fn assert_deadlock(one: (Program, &str), other: (Program, &str)) {
+    let waits = |(mut program, order): (Program, &str)| {
         program.begins(order);
         program.answer(order).parse::<i32>().expect("an errno")
     };
     let mut answers = scope(|threads| {
-        let far = threads.spawn(|| waits(far, "wait f r 0 9"));
-        [waits(one, "wait g w 5 1"), far.join().expect("no panic")]
+        let other = threads.spawn(|| waits(other));
+        [waits(one), other.join().expect("no panic")]
     });
     answers.sort_unstable();
     assert_eq!(answers, [0, EDEADLK]);

@@ -11,6 +11,7 @@ have a lock server each, and everything else runs in the first. A cell is the me
 
 from __future__ import annotations
 
+import argparse
 import json
 import os
 import shutil
@@ -126,9 +127,11 @@ def job(_: Options, peers: list[Peer]) -> int:
 
 
 def main() -> int | str:
-    if sys.argv[1:]:
-        print(__doc__)
-        return 0 if sys.argv[1] in ("-h", "--help") else 2
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.parse_args()
+    for program in "fs-node", "dlm-server", "dlm":
+        if not shutil.which(program):
+            parser.error(f"{program} is not in PATH; see --help")
     try:
         return contained(parse(["--peers", "glockwork", "--hosts", "3"]), job)
     except (Failed, OSError) as error:

@@ -2,18 +2,18 @@
 //! server. Other programs must not be able to tell.
 
 use std::fs;
-use std::thread::{scope, sleep};
+use std::thread::sleep;
 use std::time::Duration;
 
 use glockwork_testing::seeds::run_each;
 use glockwork_testing::wait::until;
-use libc::{EAGAIN, EDEADLK};
+use libc::EAGAIN;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use rustix::process::Signal;
 
 use super::program::Program;
-use super::{locks_of_programs, until_waiting};
+use super::{assert_deadlock, locks_of_programs, until_waiting};
 use crate::costs::Meters;
 use crate::stage::{Mounted, Stage};
 
@@ -89,20 +89,11 @@ fn an_exclusive_lock_that_a_node_grants_by_itself_holds_like_any_other() {
             other.does("set f u 0 0, flock f u");
         }
     }
-    // A deadlock through a delegated lock is found. Its victim exits.
+    // A deadlock through a delegated lock is found.
     one.does("open g");
     delegate(&mut one, whole);
     far.does("open g, set g w 0 1");
-    let waits = |mut program: Program, order| {
-        program.begins(order);
-        program.answer(order).parse::<i32>().expect("an errno")
-    };
-    let mut answers = scope(|threads| {
-        let far = threads.spawn(|| waits(far, "wait f r 0 1"));
-        [waits(one, "wait g w 0 1"), far.join().expect("no panic")]
-    });
-    answers.sort_unstable();
-    assert_eq!(answers, [0, EDEADLK]);
+    assert_deadlock((one, "wait g w 0 1"), (far, "wait f r 0 1"));
     // Leave a delegation of each family for the unmount to end.
     delegate(&mut near, flock);
     delegate(&mut near, range);
