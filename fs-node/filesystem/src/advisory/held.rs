@@ -182,7 +182,10 @@ impl HeldRanges {
         }
         let asker = &locks.asker((inode, Family::Fcntl), caller, true).await?;
         self.leave_delegation(asker).await?;
-        let _serialization = asker.serialize(Mode::Ex).await?;
+        let _serialization = match asker.serialize(Mode::Ex, IfHeld::Fail).await {
+            Err(IoError::WouldBlock) => return Ok(false),
+            serialization => serialization?,
+        };
         let refused = self.blocks.try_finally(asker, &change.missing).await;
         self.blocks.trim(asker).await?;
         Ok(refused?.is_none())

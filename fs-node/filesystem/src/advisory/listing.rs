@@ -14,6 +14,7 @@ use dlm_locks::{Mode, Owner};
 use fs_core::ranges::{self, Access, Claim, LockKind, covered, gives_up};
 use tokio::time::sleep;
 
+use super::IfHeld;
 use super::caller::Caller;
 use super::delegations::Family;
 use super::ranges::{DELEGATE, RangeLocks, SERIALIZATION_SUFFIX, mode, named_block};
@@ -52,7 +53,8 @@ impl RangeLocks {
     ) -> Result<(), IoError> {
         let file = (inode, Family::Fcntl);
         let asker = self.asker(file, self.task(owner), false).await?;
-        asker.serialize(mode(Access::whole(kind))).await.map(drop)
+        let mode = mode(Access::whole(kind));
+        asker.serialize(mode, IfHeld::Wait).await.map(drop)
     }
 
     /// Finds the first lock of another owner that conflicts with the requested range. The search misses locks that a

@@ -148,14 +148,11 @@ async fn acquire(
     }
     let asker = locks.asker(file, Caller { owner, ..caller }, true);
     let asker = asker.await.ok()?;
-    if kind == LockKind::Shared {
-        let serialization = asker.serialize(Mode::Pr).await.ok()?;
-        let whole = asker.request(Block::WHOLE, Mode::Pr, flags);
-        return Some([serialization, whole.await.ok()?]);
-    }
-    let serialization = asker.request_serialization(Mode::Ex, flags).await.ok()?;
-    let Some(whole) = blocks.guards.get_mut(&Block::WHOLE) else {
-        let whole = asker.request(Block::WHOLE, Mode::Ex, flags);
+    let mode = mode(Access::whole(kind));
+    let serialization = asker.request_serialization(mode, flags).await.ok()?;
+    let whole = blocks.guards.get_mut(&Block::WHOLE);
+    let Some(whole) = whole.filter(|_| kind == LockKind::Exclusive) else {
+        let whole = asker.request(Block::WHOLE, mode, flags);
         return Some([serialization, whole.await.ok()?]);
     };
     whole.convert_with(Mode::Ex, flags).await.ok()?;

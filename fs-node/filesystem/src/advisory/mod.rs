@@ -13,6 +13,7 @@ mod held;
 mod listing;
 mod member;
 mod ranges;
+mod serialization;
 mod whole;
 
 pub use self::caller::Caller;

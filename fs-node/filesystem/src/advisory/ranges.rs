@@ -5,7 +5,7 @@
 //! grants ranges itself (`member.rs`).
 //!
 //! Each block has a lock of its own. A *cover* is the set of blocks that an owner's ranges need ([`fs_core::ranges`]).
-//! A file's *serialization lock* keeps owners from seeing each other's unfinished attempts.
+//! A file's *serialization lock* keeps owners from seeing each other's unfinished attempts (`serialization.rs`).
 //!
 //! A change acquires its new locks before it releases the old locks, so the owner never loses a range that it keeps.
 //! The change sends trylocks for all missing locks at once, and releases those locks again if any trylock fails.
@@ -173,34 +173,6 @@ impl Asker<'_> {
         self.lockspace.request(name, mode, flags, owner).await
     }
 
-    pub(super) async fn request_serialization(
-        &self,
-        mode: Mode,
-        flags: RequestFlags,
-    ) -> Result<Guard, LockError> {
-        let name = match self.file {
-            (inode, Family::Fcntl) => format!("{inode:x}{SERIALIZATION_SUFFIX}"),
-            (inode, Family::Flock) => format!("{inode:x} flock{SERIALIZATION_SUFFIX}"),
-        };
-        let asking = self.lockspace.request(name, mode, flags, self.caller.owner);
-        asking.await
-    }
-
-    /// Takes the file's *serialization lock*, which makes a request for several blocks atomic. Requests for shared
-    /// locks take it in PR, since they cannot refuse each other. PR ends an exclusive delegation, and EX ends all.
-    ///
-    /// Without it, two owners could each get some of the blocks and both fail. An owner never waits for a range while
-    /// it holds this lock, so the lock is free again after a few round trips.
-    pub(super) async fn serialize(&self, mode: Mode) -> Result<Guard, IoError> {
-        // If other threads of the owners wait for ranges, the lock manager may see a wait-for cycle that is not a
-        // deadlock, because it resolves by itself.
-        let asking = self.request_serialization(mode, RequestFlags::NODLCKWT);
-        match self.interruptible {
-            true => self.caller.unless_interrupted(GRACE, asking).await,
-            false => Ok(asking.await?),
-        }
-    }
-
     /// Runs an operation that waits for no other owner, once fewer than `RANGE_OPERATIONS_MAX` are running.
     pub(super) async fn paced<T>(&self, operation: impl Future<Output = T>) -> T {
         let _room = self.locks.operations.acquire().await;
@@ -268,7 +240,7 @@ impl Blocks {
         wants: &[Want],
         if_held: IfHeld,
     ) -> Result<(), IoError> {
-        // A single request is atomic, so it needs no serialization lock (see `Asker::serialize`).
+        // A single request is atomic, so it needs no serialization lock (see `serialization.rs`).
         let mut must_serialize = wants.len() > 1;
         let serialization_mode = match wants.iter().all(|&(_, access)| is_shared(access)) {
             true => Mode::Pr,
@@ -276,7 +248,7 @@ impl Blocks {
         };
         while wants.iter().any(|want| !self.has(want)) {
             let serialization = match must_serialize {
-                true => Some(asker.serialize(serialization_mode).await?),
+                true => Some(asker.serialize(serialization_mode, if_held).await?),
                 false => None,
             };
             let refused = match if_held {

@@ -81,7 +81,7 @@ impl HeldFile {
             Err(LockError::TryFailed) => {
                 // The conflict may be with a delegation, which the serialization lock ends.
                 let asker = locks.asker(file, caller, true).await?;
-                let _serialization = asker.serialize(Mode::Pr).await?;
+                let _serialization = asker.serialize(Mode::Pr, IfHeld::Fail).await?;
                 caller
                     .unless_interrupted(GRACE, ask(TRY | caller.patience()))
                     .await?

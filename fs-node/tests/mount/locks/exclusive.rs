@@ -15,7 +15,7 @@ use rustix::process::Signal;
 use super::program::Program;
 use super::{assert_deadlock, locks_of_programs, until_waiting};
 use crate::costs::Meters;
-use crate::stage::{Mounted, Stage};
+use crate::stage::{Mounted, Stage, run};
 
 /// The locks that SQLite takes for one commit in its default journal mode.
 const COMMIT: &str = "set f r 1073741824 1, set f r 1073741826 510, set f u 1073741824 1, set f w 1073741825 1, \
@@ -101,24 +101,66 @@ fn an_exclusive_lock_that_a_node_grants_by_itself_holds_like_any_other() {
     stage.finish(mounts);
 }
 
-/// The daemon stays stopped for longer than a trylock's retries take.
+/// The daemon stays stopped for longer than a trylock's retries take, and until the trylock has asked about the holder.
+/// A third node awaits its fence meanwhile, which must not be mistaken for the holder's.
 #[test]
 fn a_trylock_waits_for_a_slow_nodes_delegation_instead_of_failing() {
     let Some(stage) = Stage::new() else { return };
-    let mounts = stage.pair(&[]);
+    let mounts = stage.pair(&["--fenced"]);
     let [mut one, mut far] = [0, 1].map(|at| Program::on(&stage, &mounts[at]));
+    let third = stage.mount("third", &["--fenced"]);
+    let dir = third.dir.clone();
+    stage.kill_and_expire(third);
     for orders @ [unlock, lock] in [["flock f u", "flock f w"], ["set f u 0 0", "set f w 0 0"]] {
         lock_by_delegation(&stage, &mounts[0], &mut one, orders);
         one.does(unlock);
         mounts[0].suspend();
         far.begins(lock);
-        sleep(Duration::from_millis(100));
+        sleep(Duration::from_millis(600));
         mounts[0].signal(Signal::CONT);
         far.ends(lock, 0);
         far.does(unlock);
     }
     drop((one, far));
+    run(&mut stage.dlm(&["fence", "confirm", "third"]));
+    stage.detach(&dir);
     stage.finish(mounts);
+}
+
+/// The node dies after its program has unlocked, so only the delegation is left. A trylock waits for an automatic
+/// fence, and fails if the fence needs an operator.
+#[test]
+fn a_trylock_does_not_wait_for_an_operator_because_of_a_dead_nodes_delegation() {
+    for (flags, needs_operator) in [(&[][..], false), (&["--fenced"], true)] {
+        let Some(stage) = Stage::small() else { return };
+        let [dying, other] = stage.pair(flags);
+        let [mut one, mut far] = [&dying, &other].map(|mount| Program::on(&stage, mount));
+        one.does("open g");
+        far.does("open g");
+        let orders = "flock f w, flock f u, set f w 0 1, set f u 0 0, set g r 0 1, set g u 0 0";
+        until("the stopped node has three delegations", || {
+            dying.signal(Signal::CONT);
+            write(&dying);
+            (0..20).for_each(|_| one.does(orders));
+            dying.suspend();
+            let locks = run(&mut stage.dlm(&["locks", "--json"]));
+            locks.matches(" door\"").count() == 3
+        });
+        let dir = dying.dir.clone();
+        stage.kill_and_expire(dying);
+        let trylocks = ["flock f r", "set f w 0 0", "set f r 5 9", "set g w 5 9"];
+        if needs_operator {
+            trylocks.iter().for_each(|it| far.gets(it, EAGAIN));
+            far.gets("get f r 5 1", "w 5 1 by 0");
+            // A shared delegation admits other readers.
+            far.does("set g r 5 9");
+            run(&mut stage.dlm(&["fence", "confirm", "one"]));
+        }
+        trylocks.iter().for_each(|it| far.does(it));
+        drop((one, far));
+        stage.detach(&dir);
+        stage.finish([other]);
+    }
 }
 
 /// A program's lock, `r`, `w` or `u`, on each of the first bytes, on the rest of the file, and by flock(2).
