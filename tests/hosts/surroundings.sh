@@ -92,8 +92,8 @@ host_with_several_sessions_dies() {
     on one 'if said=$(dlm fence confirm two); then grep "nothing is left to confirm" <<<"$said"; fi'
     [ "$(sessions)" = "$before" ]
     power_cut two
-    await one 'dlm sessions | grep -E " two +(dead|silent)"'
-    on one 'dlm fence confirm two; ! dlm sessions | grep -iE " two\S* +(live|dead|silent)"'
+    await one 'dlm sessions | grep -E " two +(dead|unresponsive)"'
+    on one 'dlm fence confirm two; ! dlm sessions | grep -iE " two\S* +(live|dead|unresponsive)"'
     on one 'touch /srv/data/file'
     power_on two
     await two 'fs-node mount --fenced /root/second /mnt/second'

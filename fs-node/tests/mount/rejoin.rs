@@ -34,7 +34,7 @@ pub(crate) fn need_one(stage: &Stage) {
     let sessions = run(&mut stage.dlm(&["sessions"]));
     let mut silent = sessions
         .lines()
-        .filter(|line| line.contains(" silent "))
+        .filter(|line| line.contains(" unresponsive "))
         .flat_map(|line| line.split([' ', ',']));
     if let Some(nodes) = silent.find(|word| word.ends_with(".nodes")) {
         let name = format!("{}one", dlm_admin::nodes::NODE_NAMED);
@@ -59,7 +59,7 @@ fn cleaning_up_after_a_dead_node_ends_no_silent_one() {
     let is_silent = || {
         run(&mut stage.dlm(&["sessions"]))
             .lines()
-            .any(|it| it.contains("quiet") && it.contains(" silent "))
+            .any(|it| it.contains("quiet") && it.contains(" unresponsive "))
     };
     cut_off(&stage, &quiet);
     until("it is silent", is_silent);

@@ -148,13 +148,13 @@ async fn a_silent_agent_keeps_its_locks_until_its_fence_is_confirmed() {
     try_lock(&handle, "volume").unwrap();
     stage.cut("one").await;
     stage.end_lease("one");
-    stage.until_dlm_says("sessions", "silent").await;
+    stage.until_dlm_says("sessions", "unresponsive").await;
     stage.heal().await;
     stage.until_dlm_says("sessions", "live").await;
     assert_eq!(try_lock(&handle, "volume"), Err(Errno::AGAIN));
     agent.process.kill().await;
     stage.end_lease("one");
-    stage.until_dlm_says("sessions", "silent").await;
+    stage.until_dlm_says("sessions", "unresponsive").await;
     run(&mut stage.dlm("fence confirm one")).await;
     stage.until_dlm_says("sessions", "No session").await;
 }

@@ -131,7 +131,7 @@ fn list(cluster: &ClusterStatus) -> String {
 pub(crate) fn state(server: &ClusterServer, leader: Option<u64>) -> &'static str {
     match (&server.report, &server.incarnation) {
         (_, None) => "down",
-        (None, Some(_)) => "silent",
+        (None, Some(_)) => "no reply",
         (Some(_), Some(_)) if leader == Some(server.server) => "leads",
         (Some(report), Some(_)) if report.lease_left_us.is_none() => "no lease",
         (Some(_), Some(_)) => "follows",
@@ -177,7 +177,7 @@ mod tests {
 SERVER  ROLE   STATE     PEER ADDRESS   CLIENT ADDRESS
      1  voter  leads     10.0.0.1:7171  10.0.0.1:7170
      2  voter  no lease  10.0.0.2:7171  10.0.0.2:7170
-     3  voter  silent    10.0.0.3:7171  10.0.0.3:7170
+     3  voter  no reply  10.0.0.3:7171  10.0.0.3:7170
      4  voter  down      10.0.0.4:7171  -
 ";
         assert_eq!(list(&cluster), expected);

@@ -70,7 +70,7 @@ fn text(sessions: &[Session]) -> String {
             cluster.session.to_string(),
             cluster.name.clone(),
             if cluster.is_silent() {
-                "silent"
+                "unresponsive"
             } else {
                 cluster.state
             }

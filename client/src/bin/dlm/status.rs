@@ -397,7 +397,7 @@ fn load_table(cluster: &ClusterStatus, backups: &Backups) -> Table {
         ">SESSIONS",
         ">LOCKS",
         ">WAITING",
-        "<BACKUP",
+        "<LOCKS COPIED TO",
     ]);
     for each in &cluster.servers {
         let report = each.report.as_ref();
@@ -432,7 +432,7 @@ fn session_table(status: &ServerStatus, warnings: &[String]) -> Table {
                 .is_some_and(|it| it.1.starts_with(&silent))
         };
         let live = if warnings.iter().any(says_so) {
-            "silent"
+            "unresponsive"
         } else {
             "live"
         };
@@ -586,7 +586,7 @@ SESSION  NAME   STATE  LOCKS  WAITING  MESSAGES
 ";
         assert!(text_of(&status(), &[]).ends_with(expected));
         let warnings = ["server 1: node1 (4) is silent, and dies".into()];
-        assert!(text_of(&status(), &warnings).contains("node1  silent"));
+        assert!(text_of(&status(), &warnings).contains("node1  unresponsive"));
         let nobody = ServerStatus {
             sessions: Vec::new(),
             ..status()
@@ -667,7 +667,7 @@ SERVER  ROLE   STATE  ADDRESS         UP   LEASE  LAG  VERSION
      1  voter  leads  10.0.0.1:7170  2 h  310 ms    -  1.2.3
      2  voter  down   10.0.0.2:7170    -  310 ms    0  -
 
-SERVER  SLOTS  BUSY  SESSIONS  LOCKS  WAITING  BACKUP
+SERVER  SLOTS  BUSY  SESSIONS  LOCKS  WAITING  LOCKS COPIED TO
      1     86     2         1      5        1  none
      2     86     -         -      -        -  -
 

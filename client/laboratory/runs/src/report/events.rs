@@ -50,8 +50,8 @@ fn recoveries(run: &Run) -> String {
         "<\nafter",
         "<\nnode",
         ">longest\npause, ms",
-        ">fault to end\nof pause, ms",
-        ">undo to\nnext op, ms",
+        ">resumed after the\nfault began, ms",
+        ">resumed after the\nfault ended, ms",
     ];
     let mut table = Table::new(&HEADS);
     let mut rows = 0;
