@@ -98,11 +98,15 @@ addresses() {
     docker rm --force "$run-four" >/dev/null
 }
 
-# Appends numbers to a file of its own, and notes on its system disk which of them were synced.
+# Appends numbers to a file of its own, and notes on its system disk which of them were synced. After each number, it
+# increments a counter of all hosts 40 times under flock.
 start_writer() {
     on "$1" 'cat >/run/writer <<"END"
 while [ ! -e /run/enough ]; do
     word=$EPOCHREALTIME; echo $word >>/srv/data/log-$HOSTNAME; sync /srv/data/log-$HOSTNAME
+    for _ in {1..40}; do
+        flock 9; read -r count </srv/data/counter; echo $((count + 1)) 1<>/srv/data/counter; flock -u 9
+    done 9>>/srv/data/counter
     echo $word >>/root/synced; sleep 0.2
 done
 END
@@ -129,8 +133,8 @@ copies() {
 }
 
 rolling() {
-    local host line
-    on one 'rm -f /srv/data/log-*'
+    local host line manual='mount -t fuse.glockwork /dev/mapper/manual /mnt'
+    on one 'rm -f /srv/data/log-*; echo 0 >/srv/data/counter'
     for host in one two three; do on $host 'rm -f /root/synced'; done
     # The tilde sorts it before any build of today.
     install_old_packages e9b04e29 0.1.4~released
@@ -139,6 +143,9 @@ rolling() {
     for host in two three; do join_through one $host; on $host 'fs-node add /dev/mapper/shared /srv/data'; done
     add_two_volumes two
     edit_by_hand two
+    on one 'fs-node mkfs -j 2 /dev/mapper/manual' >/dev/null
+    for host in one three; do on $host "$manual; echo old >/mnt/$host"; done
+    hold_lock
     for host in one two three; do start_writer $host; done
     line=$(block docs/upgrading.md only-upgrade)
     for host in two one three; do
@@ -153,13 +160,27 @@ rolling() {
         if [ $host = two ]; then swap_disks two; else on $host "systemctl restart $mount_unit"; fi
         await $host 'fs-node add /dev/mapper/shared /srv/data'
         start_writer $host
+        if [ $host = one ]; then
+            step "a new mount joins an unfenced volume only with fence=lease"
+            on one 'umount /mnt'
+            # This disk may count as a local image, so ask for the fence that a shared disk gets by default.
+            refused one 'unmount it on all hosts' "$manual -o fenced"
+            on one "$manual -o fence=lease; grep -x old /mnt/three; echo new >/mnt/one"
+        fi
     done
+    step "that volume is fenced after it has been unmounted on all hosts"
+    for host in three one; do on $host 'grep -x new /mnt/one; umount /mnt'; done
+    for host in one three; do on $host "$manual -o fenced; grep -x old /mnt/three"; done
+    for host in one three; do on $host 'umount /mnt'; done
     healthy one '3 hosts, 3 volumes'
+    refused one nightly 'dlm lock --try nightly -- true'
+    on three 'systemctl --quiet is-active lock'
+    release
     for host in one two three; do
         stop_writer $host
         [ "$(on $host 'cksum </root/synced')" = "$(on one "cksum </srv/data/log-$host")" ]
     done
-    on one 'wc -l /srv/data/log-*'
+    on one 'wc -l /srv/data/log-*; [ $(cat /srv/data/counter) = $((40 * $(cat /srv/data/log-* | wc -l))) ]'
     refused one 'the host two has the volume' 'fs-node add --create /dev/mapper/local /srv/a'
     on two 'grep "# ours" /etc/glockwork/mount-srv-a.conf; fs-node remove /srv/a; fs-node remove /srv/b'
     reboot two
