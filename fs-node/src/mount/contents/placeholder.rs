@@ -13,10 +13,16 @@
 //! no request, but does not sleep between its two steps either. The daemon allows it [`CACHED_GRACE`] after the
 //! invalidation. For a file that keeps passing between nodes, the kernel may not cache attributes at all.
 //!
+//! A `read` is exposed in the same way: it collects cached pages, and then copies them up to the cached size. With the
+//! placeholder, it would return the zeros past EOF. But a `read` may wait for its pages after it has asked for the
+//! attributes, and the glock may pass several times meanwhile. So the daemon waits for the thread at every revocation,
+//! until the thread has left its call.
+//!
 //! # Kernel assumptions
 //!
-//! `stat` and `lseek` do not sleep between their check of the cached attributes and their reading of the cached size.
-//! Otherwise a program could get the placeholder as a file's size. Test: `no_program_sees_the_placeholder`.
+//! `stat` and `lseek` do not sleep between their check of the cached attributes and their reading of the cached size,
+//! nor does `read` between collecting its pages and reading the size. Otherwise a program could get the placeholder as
+//! a file's size, or read past EOF. Tests: `no_program_sees_the_placeholder`, and the checker's game `Crowd`.
 
 use std::sync::Arc;
 use std::thread::sleep;

@@ -122,7 +122,7 @@ impl Sent {
 }
 
 /// A timestamp in milliseconds. It wraps around after 49 days, so use it only for hints.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stamp(NonZeroU32);
 
 impl Stamp {
