@@ -6,7 +6,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::process::Child;
 use std::time::Duration;
-use std::{fs, thread};
+use std::{fs, io, thread};
 
 use glockwork_testing::wait::until;
 
@@ -283,6 +283,46 @@ fn a_file_that_a_dead_node_has_only_read_stays_readable() {
     assert!(first.accessed().unwrap() > first.modified().unwrap());
     fence_and_replay(&stage, &dead);
     stage.finish([next]);
+}
+
+#[test]
+fn a_reader_sets_the_access_time_and_shares_the_file_whenever_its_demotions_run() {
+    let Some(stage) = Stage::new() else { return };
+    let [one, reader] = stage.pair(&[]);
+    stage.sh(&one.dir, "echo text | tee opened >busy");
+    let [opened, busy] = ["opened", "busy"].map(|it| fs::metadata(one.path(it)).unwrap().ino());
+    one.unmount();
+    let await_demotion = |number: u64| {
+        until("the file is demoted", || {
+            let dump = run(&mut stage.dlm(&["node", "glocks", reader.name()]));
+            dump.contains(&format!("s:SH n:2/{number:x} "))
+        });
+    };
+
+    // A demotion comes between the open and the first read.
+    let file = fs::File::open(reader.path("opened")).unwrap();
+    await_demotion(opened);
+    assert_eq!(io::read_to_string(file).unwrap(), "text\n");
+
+    // The demotions run while the reader holds the glock.
+    let setting = stage.stop_at(&reader, &["before-access-time"]);
+    thread::scope(|scope| {
+        scope.spawn(|| fs::read(reader.path("busy")).unwrap());
+        setting.await_arrival();
+        for _ in 0..2 {
+            (stage.stop_at(&reader, &["accessed-files-shared"])).await_arrival();
+        }
+        drop(setting);
+    });
+    for (name, number) in [("opened", opened), ("busy", busy)] {
+        await_demotion(number);
+        let times = fs::metadata(reader.path(name)).unwrap();
+        assert!(
+            times.accessed().unwrap() > times.modified().unwrap(),
+            "{name}"
+        );
+    }
+    stage.finish([reader]);
 }
 
 #[test]

@@ -304,6 +304,13 @@ impl Glocks {
         self.inner.cached(name)
     }
 
+    /// Returns whether a glock waits for neither a hook nor the lock manager's reply.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_idle(&self, name: GlockName) -> bool {
+        self.inner.is_idle(name)
+    }
+
     /// Returns the value of a glock that the caller holds, like [`Holder::value`].
     #[doc(hidden)]
     #[must_use]

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use dlm_core::{
     LockId, LockspaceId, Mode, Owner, RequestFlags, StatusFlags, Tick, Token, ValueBlock,
 };
+use glock_core::glock::GlockPhase;
 use glock_core::session::{Completion, Request};
 use glock_core::{
     Glock, GlockName, GlockValue, HolderFlags, HolderId, Input, Message, Output, Release, State,
@@ -154,6 +155,12 @@ impl GlockTable {
             .glocks
             .get(&name)
             .map_or(State::Un, |entry| entry.glock.state())
+    }
+
+    pub(super) fn is_idle(&self, name: GlockName) -> bool {
+        let shard = self.shard(name);
+        let entry = shard.glocks.get(&name);
+        entry.is_none_or(|it| *it.glock.phase() == GlockPhase::Idle)
     }
 
     pub(super) fn tasks(&self) -> MutexGuard<'_, BTreeMap<Owner, String>> {

@@ -2,6 +2,9 @@
 //!
 //! The update needs the inode's glock in EX. If the node kept that state and then died, no other node could read the
 //! file until the fence, although nobody has written to it. So the node demotes the glock to SH soon afterwards.
+//!
+//! A periodic thread does that, and may find a glock whose request has no reply yet, or whose holder is still writing
+//! the time. Such a file stays in the list for the thread's next pass.
 
 use std::time::{Duration, Instant};
 
@@ -11,6 +14,7 @@ use fs_core::gfs2::disk::{Dinode, DinodeFlags, Time};
 use fs_core::gfs2::inode;
 
 use super::Filesystem;
+use crate::stop_points::stop_point;
 use crate::trylock::Trylock;
 use crate::volume::now;
 use crate::{glock_request, locked};
@@ -53,15 +57,21 @@ impl Filesystem {
             return;
         }
         let (now, number) = (now(), dinode.inum.address);
-        let was_cached = self.has_exclusively(number);
-        let request = self.try_for_access(owner, number);
-        let holder = request.map(|request| self.glocks.lock(request));
-        if let Some(Ok(_holder)) = holder {
+        let Some(request) = self.try_for_access(owner, number) else {
+            return;
+        };
+        let cached = self.glocks.lock(HolderRequest {
+            flags: request.flags | HolderFlags::NOBLOCK,
+            ..request
+        });
+        let was_cached = cached.is_ok();
+        if let Ok(_holder) = cached.or_else(|_| self.glocks.lock(request)) {
             if dinode.is_directory() {
                 self.note_directory_change(number, was_cached);
             } else if !was_cached {
                 self.note_access(number);
             }
+            stop_point("before-access-time");
             // A failure that withdraws the node is reported by the withdrawal.
             let _ = self.change(owner, number, |transaction| {
                 let mut dinode = inode(transaction, number)?;
@@ -71,7 +81,7 @@ impl Filesystem {
         }
     }
 
-    /// Records that the node takes a file's glock in EX only to update the access time.
+    /// Records that the node has requested a file's glock in EX only to update the access time.
     pub fn note_access(&self, number: u64) {
         let mut accessed = locked(&self.accessed_files);
         if self.directories.is_some() && accessed.len() < ACCESSED_MAX {
@@ -79,49 +89,53 @@ impl Filesystem {
         }
     }
 
+    /// Returns whether the node has requested a file's glock for the access time, and has not demoted it since.
+    pub fn has_tried_for_access(&self, number: u64) -> bool {
+        locked(&self.accessed_files).contains_key(&number)
+    }
+
     /// Demotes the glocks that the node has taken only for access times from EX to SH.
     pub(crate) fn share_accessed_files(&self) {
-        let until = Instant::now() + DEMOTING_MAX;
+        let (until, mut busy) = (Instant::now() + DEMOTING_MAX, Vec::new());
         while Instant::now() < until {
             let some = {
                 let mut accessed = locked(&self.accessed_files);
                 Vec::from_iter(std::iter::from_fn(|| accessed.pop_first()).take(DEMOTED_AT_ONCE))
             };
             if some.is_empty() {
-                return;
+                break;
             }
-            let only_read = some
-                .into_iter()
-                .filter(|&(number, at)| self.was_only_read(number, at));
-            let request = |(number, _)| {
-                glock_request(
-                    GlockName::inode(number),
-                    State::Sh,
-                    HolderFlags::EXACT,
-                    Owner(0),
-                )
-            };
-            let requests = Vec::from_iter(only_read.map(request));
+            let mut requests = Vec::new();
+            for (number, at) in some {
+                let name = GlockName::inode(number);
+                match self.needs_demotion(number, at) {
+                    Some(true) => {
+                        requests.push(glock_request(name, State::Sh, HolderFlags::EXACT, Owner(0)));
+                    }
+                    Some(false) => {}
+                    None => busy.push((number, at)),
+                }
+            }
             self.glocks.fetch(&requests, DEMOTING_MAX);
         }
+        locked(&self.accessed_files).extend(busy);
+        stop_point("accessed-files-shared");
     }
 
-    /// Returns whether the node has a file's glock in EX, and has not changed the file since `at`.
-    fn was_only_read(&self, number: u64, at: Time) -> bool {
-        let request = glock_request(
-            GlockName::inode(number),
-            State::Sh,
-            HolderFlags::NOBLOCK,
-            Owner(0),
-        );
+    /// Returns whether the node has a file's glock in EX, and has not changed the file since `at`. Returns `None` if the
+    /// glock is too busy to tell.
+    fn needs_demotion(&self, number: u64, at: Time) -> Option<bool> {
+        let name = GlockName::inode(number);
+        self.glocks.is_idle(name).then_some(())?;
         let is_touched = self
             .cache
             .cached(number)
             .is_some_and(|it| it.pending_time().is_some());
-        self.has_exclusively(number)
-            && !is_touched
-            && self.glocks.lock(request).is_ok_and(|_holder| {
-                inode(&*self.volume, number).is_ok_and(|dinode| dinode.changed < at)
-            })
+        if is_touched || !self.has_exclusively(number) {
+            return Some(false);
+        }
+        let request = glock_request(name, State::Sh, Trylock::Optional.quiet(), Owner(0));
+        let _holder = self.glocks.lock(request).ok()?;
+        Some(inode(&*self.volume, number).is_ok_and(|dinode| dinode.changed < at))
     }
 }

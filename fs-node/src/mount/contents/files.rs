@@ -62,19 +62,18 @@ impl Contents {
     /// Starts a trylock of the glock in EX if the first read will have to update the access time. That saves the read a
     /// round trip.
     fn prepare_access(&self, call: &Call) {
-        let (filesystem, mut state) = (call.filesystem(), call.inode.state());
+        let (filesystem, state) = (call.filesystem(), call.inode.state());
         let is_first = state.file.loan() == State::Un && !state.is_contended();
         let is_due = matches!(state.sent, Sent::File { needs_access_time } if needs_access_time);
         let request = filesystem.try_for_access(call.owner, call.inode.number);
         let request = request.filter(|_| is_first && is_due && self.options.atime);
-        state.has_tried_for_access = request.is_some();
         drop(state);
-        if let Some(request) = &request
+        if let Some(request) = request
             && filesystem.glocks.cached(request.name) != State::Ex
         {
+            filesystem.glocks.fetch(&[request], Duration::ZERO);
             filesystem.note_access(call.inode.number);
         }
-        filesystem.glocks.fetch(request.as_slice(), Duration::ZERO);
     }
 
     pub(crate) fn open_pinned(

@@ -72,7 +72,7 @@ impl Contents {
                     // Wait here, because `attributes` would not give up.
                     drop(hold(State::Sh)?);
                     let dinode = filesystem.attributes(owner, number);
-                    let has_tried = take(&mut inode.state().has_tried_for_access);
+                    let has_tried = filesystem.has_tried_for_access(number);
                     if let Ok(dinode) = dinode
                         && (!has_tried
                             || filesystem.glocks.cached(GlockName::inode(number)) == State::Ex)

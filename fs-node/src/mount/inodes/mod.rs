@@ -81,8 +81,6 @@ pub(crate) struct InodeState {
     pub(crate) sent: Sent,
     /// Whether the last attempt to read the size has failed, as it does on a damaged volume. Own calls then fail too.
     pub(crate) is_unreadable: bool,
-    /// Whether the last open made a trylock for EX, in order to set the access time.
-    pub(crate) has_tried_for_access: bool,
     pub(crate) changed_at: Option<Stamp>,
     /// When the node last gave up the inode's glock.
     pub(crate) revoked_at: Option<Stamp>,
