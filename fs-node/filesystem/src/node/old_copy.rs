@@ -7,6 +7,7 @@ use dlm_admin::internal::OLD_COPY;
 use glockwork_volume::{Access, Device};
 
 use super::{Node, attestation};
+use crate::stop_points::stop_point;
 use crate::store::DeviceFile;
 
 /// How long a withdrawn node tries to tell the cluster that it has stopped writing.
@@ -26,7 +27,8 @@ pub fn is_known(node: &Node) -> bool {
     !volume.store().is_read_only() && volume.device().is_old_copy()
 }
 
-/// Returns whether a failed node's disk is an old copy. Opens the disk again, as a rejoin would.
+/// Returns whether a failed node's disk is an old copy, which [`is_known`] then reports too. Opens the disk again, as a
+/// rejoin would.
 #[must_use]
 pub fn is_found(node: &Node) -> bool {
     let (volume, path) = (&node.inner.filesystem.volume, &node.inner.path);
@@ -38,13 +40,18 @@ pub fn is_found(node: &Node) -> bool {
             .is_ok_and(|it| it.superblock().uuid == volume.superblock().uuid)
     };
     let is_older = |disk: DeviceFile| volume.device().is_newer_than(&disk);
-    is_known(node) || DeviceFile::open_to_inspect(path).is_ok_and(is_older) && is_same_volume()
+    if !is_known(node) && DeviceFile::open_to_inspect(path).is_ok_and(is_older) && is_same_volume()
+    {
+        volume.device().note_old_copy();
+    }
+    is_known(node)
 }
 
 /// Tells the cluster that a failed node, whose disk is an old copy, has stopped writing. All nodes withdraw from such a
 /// disk, and the cluster would otherwise fence all their hosts.
 pub fn attest(node: &Node) {
     let inner = &*node.inner;
+    stop_point("before-giving-up-old-copy");
     inner.filesystem.volume.device().give_up_old_copy();
     inner.filesystem.volume.stop_writes();
     if let Some(own) = &inner.attestation {

@@ -616,6 +616,11 @@ impl GuardedDevice {
         self.rollback.is_old_copy.load(Ordering::SeqCst)
     }
 
+    /// Records that the disk of a node that has already stopped is an old copy. It never waits.
+    pub(crate) fn note_old_copy(&self) {
+        self.rollback.is_old_copy.store(true, Ordering::SeqCst);
+    }
+
     /// Marks the disk as an old copy, and ends the node's writes and its session. Returns the error for the caller.
     pub(crate) fn give_up_old_copy(&self) -> io::Error {
         let _checking = locked(&self.rollback.checking);

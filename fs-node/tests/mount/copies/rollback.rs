@@ -207,6 +207,27 @@ fn a_mount_that_was_cut_off_does_not_rejoin_on_an_old_copy() {
     end(one);
 }
 
+/// The thread that checks the counters is held up, so only the check before the rejoin finds the old copy.
+#[test]
+fn a_mount_that_is_unmounted_right_after_it_has_reported_an_old_copy_ends_with_that_cause() {
+    let Some(stage) = pause::stage() else { return };
+    let [one, other] = stage.pair(&["--rejoin"]);
+    copy_and_write(&stage, &[&one, &other]);
+    cut_off(&stage, &one);
+    await_purge(&stage);
+    other.unmount();
+    let checker = stage.stop_at(&one, &["counters-checked"]);
+    checker.await_arrival();
+    let giving_up = stage.stop_at(&one, &["before-giving-up-old-copy"]);
+    restore(&stage, "old");
+    run(&mut stage.dlm(&["fault", "heal"]));
+    giving_up.await_arrival();
+    umount(&one.dir);
+    one.await_log(&format!("had failed: the disk {OLD_COPY}"), 1);
+    drop((checker, giving_up));
+    assert_eq!(one.wait().code(), Some(1));
+}
+
 /// If a host is both a node and the storage server, its crash loses the unflushed writes that others have read.
 #[test]
 fn the_unflushed_writes_of_a_crashed_node_may_be_lost() {
