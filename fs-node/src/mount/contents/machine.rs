@@ -151,6 +151,14 @@ impl Contents {
         if matches!(request, Request::Open(_)) && !steps.state.file.is_open() {
             steps.state.busy().opened = caller.request;
         }
+        let job = match job {
+            Job::Read(reader, bytes, reply) if self.is_shared => Job::Read(
+                reader,
+                bytes,
+                self.noting_page_reader(caller, number, id, reply),
+            ),
+            job => job,
+        };
         steps.keep(id, job);
         steps.step(Input::Arrived {
             id,

@@ -16,7 +16,8 @@
 //! A `read` is exposed in the same way: it collects cached pages, and then copies them up to the cached size. With the
 //! placeholder, it would return the zeros past EOF. But a `read` may wait for its pages after it has asked for the
 //! attributes, and the glock may pass several times meanwhile. So the daemon waits for the thread at every revocation,
-//! until the thread has left its call.
+//! until the thread has left its call. The daemon also records each thread that asks for pages, because a thread that
+//! sleeps in a synchronous page read looks as if it had left its call.
 //!
 //! # Kernel assumptions
 //!
@@ -32,9 +33,11 @@ use fs_core::mounted_file::Input;
 
 use super::Contents;
 use super::batches::SharedStep;
+use super::size_readers::Asked;
 use crate::mount::call::Call;
+use crate::mount::callers::caller::Caller;
 use crate::mount::inodes::{Inode, InodeState};
-use crate::mount::reply::Reply;
+use crate::mount::reply::{DataReply, Reply};
 
 const CACHED_GRACE: Duration = Duration::from_millis(1);
 
@@ -62,7 +65,23 @@ impl Contents {
         job: u64,
         reply: Reply<T>,
     ) -> Reply<T> {
-        let key = self.size_readers.add(call.caller, call.inode.number, job);
+        let key = (self.size_readers).add(call.caller, Asked::Attributes, call.inode.number, job);
+        let contents = Arc::clone(self);
+        Box::new(move |result| {
+            reply(result);
+            contents.size_readers.note_reply(key, job);
+        })
+    }
+
+    /// Works like [`Self::noting_size_reader`], for a request for pages.
+    pub(super) fn noting_page_reader(
+        self: &Arc<Self>,
+        caller: Caller,
+        inode: u64,
+        job: u64,
+        reply: DataReply,
+    ) -> DataReply {
+        let key = self.size_readers.add(caller, Asked::Pages, inode, job);
         let contents = Arc::clone(self);
         Box::new(move |result| {
             reply(result);

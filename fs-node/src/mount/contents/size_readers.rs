@@ -6,8 +6,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::mount::callers::caller::{Caller, cpu_time, has_applied, has_ended, is_running};
-use crate::mount::inodes::InodeState;
-use crate::mount::inodes::Stamp;
+use crate::mount::inodes::{InodeState, Stamp};
 
 /// Far more CPU time than a thread needs from any point at which it was preempted to its next use of the cached size.
 const CPU_TIME_MIN: Duration = Duration::from_micros(200);
@@ -22,15 +21,24 @@ const UNSEEN_MAX: Duration = Duration::from_millis(20);
 /// From this many entries on, those of finished calls are dropped before the table grows.
 const READERS_TIDY: usize = 4096;
 
-/// The threads that may be about to read a cached size. A thread makes one call at a time, so it has one entry.
+/// The threads that may be about to read a cached size. A thread makes one call at a time, so it has one entry for its
+/// last request of each kind.
 #[derive(Default)]
 pub(super) struct SizeReaders(Mutex<HashMap<Key, Reader>>);
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Key {
-    Thread(u32),
+    Thread(u32, Asked),
     /// The job of a request without a thread id.
     Job(u64),
+}
+
+/// What a thread has requested. A thread keeps running during its readahead, so a request for pages must not replace the
+/// entry of its request for attributes.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Asked {
+    Attributes,
+    Pages,
 }
 
 #[derive(Clone, Copy)]
@@ -71,11 +79,9 @@ enum Progress {
 }
 
 impl SizeReaders {
-    pub(super) fn add(&self, caller: Caller, inode: u64, job: u64) -> Key {
-        let (key, mut all) = (
-            caller.thread().map_or(Key::Job(job), Key::Thread),
-            self.0.lock(),
-        );
+    pub(super) fn add(&self, caller: Caller, asked: Asked, inode: u64, job: u64) -> Key {
+        let key = (caller.thread()).map_or(Key::Job(job), |thread| Key::Thread(thread, asked));
+        let mut all = self.0.lock();
         if all.len() >= READERS_TIDY && all.len() == all.capacity() {
             // The copy keeps this look from counting for a placeholder: the kernel may have pages now.
             let has_left = |key, mut it: Reader| it.progress(key, None) == Progress::Left;
@@ -120,15 +126,14 @@ impl Reader {
     }
 
     fn progress(&mut self, key: Key, revoked_at: Option<Stamp>) -> Progress {
-        self.watch.take_if(|it| it.revoked_at != revoked_at);
-        if self.watch.is_some_and(|it| it.has_passed) {
+        if (self.watch).is_some_and(|it| it.has_passed && it.revoked_at == revoked_at) {
             return Progress::Passed;
         }
         let unseen = match self.has_waited(UNSEEN_MAX) {
             true => Progress::Left,
             false => Progress::Near,
         };
-        let (Key::Thread(thread), Some(_)) = (key, self.replied_at) else {
+        let (Key::Thread(thread, _), Some(_)) = (key, self.replied_at) else {
             return unseen;
         };
         let Some(used) = cpu_time(thread) else {
