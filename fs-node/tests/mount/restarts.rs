@@ -231,6 +231,7 @@ fn an_embedded_node_that_stops_without_servers_reports_its_losses_and_restarts_w
             config,
             Fence::default(),
             Some((Sharing::Cluster, terms)),
+            None,
             &Cancel::default(),
         )
         .unwrap()

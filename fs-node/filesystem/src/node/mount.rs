@@ -103,6 +103,7 @@ pub(super) fn mount(
     let (mounted, quotas) = if volume.store().is_read_only() {
         (Mounted::default(), None)
     } else {
+        volume.device().check_inherited_counters()?;
         let (mounted, not_settled) = claim(&volume, &glocks, config.quotas, cancel)?;
         read_index(&volume, &glocks, cancel)?;
         let quotas = Quotas::new(config.quotas, &volume, mounted.number);
@@ -292,6 +293,7 @@ fn start_counting(
         );
         drop(holder.map_err(IoError::from)?);
     }
+    volume.device().check_inherited_counters()?;
     let counter = Counter::new(blocks, volume.superblock().geometry.block_bytes());
     let started = volume.device().start_counting(number, counter);
     Ok(started.map_err(VolumeError::Write)?)

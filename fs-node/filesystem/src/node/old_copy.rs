@@ -9,6 +9,7 @@ use glockwork_volume::{Access, Device};
 use super::{Node, attestation};
 use crate::stop_points::stop_point;
 use crate::store::DeviceFile;
+use crate::volume::Volume;
 
 /// How long a withdrawn node tries to tell the cluster that it has stopped writing.
 const ATTESTING_MAX: Duration = Duration::from_secs(10);
@@ -45,6 +46,15 @@ pub fn is_found(node: &Node) -> bool {
         volume.device().note_old_copy();
     }
     is_known(node)
+}
+
+/// Lets a starting node check its disk against its predecessor's counters, unless the disk has another volume.
+pub(super) fn inherit_counters(volume: &Volume, predecessor: &Node) {
+    let old = &predecessor.inner.filesystem.volume;
+    let is_writable = [volume, old].iter().all(|it| !it.store().is_read_only());
+    if is_writable && old.superblock().uuid == volume.superblock().uuid {
+        volume.device().inherit_counters(old.device());
+    }
 }
 
 /// Tells the cluster that a failed node, whose disk is an old copy, has stopped writing. All nodes withdraw from such a

@@ -21,13 +21,15 @@ use super::freeze::{Freezing, StepLocks};
 use super::membership::Membership;
 use super::recover::{Recovery, check_before_replay, replay_owed};
 use super::{
-    Cancel, Inner, Node, NodeConfig, NodeError, Sharing, Writers, counting, mount, periodic, rescue,
+    Cancel, Inner, Node, NodeConfig, NodeError, Sharing, Writers, counting, mount, old_copy,
+    periodic, rescue,
 };
 use crate::advisory::RangeLocks;
 use crate::cache::{Cache, Userfaultfd};
 use crate::io::retries::Retries;
 use crate::io::why_buffered::BufferedCounts;
 use crate::io::{PageFaultHandler, ReadAhead};
+use crate::stop_points::stop_point;
 use crate::store::{
     DeviceFile, Duties, FaultyStore, GuardedDevice, Store, exclusion, lone_session, reservations,
 };
@@ -81,7 +83,7 @@ impl Node {
         cancel: &Cancel,
     ) -> Result<Self, NodeError> {
         Userfaultfd::open()?;
-        Self::try_start(config, fence, None, cancel).map_err(|failed| failed.error)
+        Self::try_start(config, fence, None, None, cancel).map_err(|failed| failed.error)
     }
 
     /// Starts a node whose files the kernel maps, so that it needs no userfaultfd. If it gets none, [`Self::map`]
@@ -98,6 +100,7 @@ impl Node {
             config,
             Fence::default(),
             Some((sharing, Terms::default())),
+            None,
             cancel,
         )
         .map_err(|failed| failed.error)
@@ -109,6 +112,8 @@ impl Node {
     /// The [`Terms`] may let the node *pause*: outlive its lease, and wait for a renewal. Such a node must serve only its
     /// mount, because tasks that call the node directly would use its cache without a lease.
     ///
+    /// For a rejoin, `predecessor` is the mount's stopped node. The start fails if the disk lacks writes that it has seen.
+    ///
     /// # Errors
     /// The errors of those two functions, together with whether the session has expired.
     #[doc(hidden)]
@@ -116,11 +121,13 @@ impl Node {
         mut config: NodeConfig,
         fence: Fence,
         for_mount: Option<(Sharing, Terms)>,
+        predecessor: Option<&Self>,
         cancel: &Cancel,
     ) -> Result<Self, FailedStart> {
         let (sharing, terms) = for_mount.unwrap_or_else(|| (Sharing::Cluster, Terms::default()));
         let (device, usage) = open_device(&config.volume, sharing, terms)?;
         let (volume, store) = open_volume(device, sharing, config.allow_faults)?;
+        predecessor.inspect(|it| old_copy::inherit_counters(&volume, it));
         let uffd = Arc::new(Userfaultfd::open_if_possible()?);
         let pages_max = config.cache_pages_max.max(1);
         let cache = Arc::new(Cache::new(Arc::clone(&volume), uffd, pages_max));
@@ -152,6 +159,7 @@ impl Node {
             // assigned the node a journal replay, so that the node cannot leave cleanly. This early check usually
             // avoids that.
             check_no_offline_writer(&config, &volume, &client, cancel)?;
+            volume.device().check_inherited_counters()?;
             let disk = exclusion::disk_with_reservations(&config.volume, volume.device(), &usage)?;
             config.fenced |= fence.is_required(&volume, disk.is_some());
             Membership::enter(&config, &volume, disk, &retirement, cancel)
@@ -246,6 +254,7 @@ async fn connect(
         let drawn = internal::draw().map_err(system("getting a random number"))?;
         return Ok(internal::alone(SessionId(lone_session::here()), drawn.seed));
     }
+    stop_point("before-connecting");
     let options = ConnectOptions {
         servers: config.servers.clone(),
         name: config.name.clone(),
@@ -288,6 +297,7 @@ fn join(
         check_no_offline_writer(&config, volume, &client, cancel)?;
     }
     if sharing != Sharing::ReadOnly {
+        volume.device().check_inherited_counters()?;
         check_before_replay(volume)?;
     }
     let replayed = replay_owed(volume, &lockspace, cancel)?;

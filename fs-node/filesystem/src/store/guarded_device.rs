@@ -61,7 +61,7 @@ use super::ownership::{VolumeOwnership, is_old_copy_mark, now_us};
 use super::reservations::Registration;
 use super::temporary::{Requests, is_path_error};
 use super::unconfirmed::{UnconfirmedWrites, may_arrive};
-use super::{AlignedBuf, DeviceFile, RawBuf, Store, read_block};
+use super::{AlignedBuf, DeviceFile, RawBuf, Store, VolumeError, read_block};
 use crate::latencies::Latencies;
 use crate::locked;
 use crate::stop_points::stop_point;
@@ -374,6 +374,10 @@ impl Counter {
     fn read(&self, read: impl Fn(u64, usize) -> io::Result<Block>) -> Option<Count> {
         Count::decode(&read(self.offsets[0], self.block_bytes).ok()?)
     }
+
+    fn has_decreased(&self, read: impl Fn(u64, usize) -> io::Result<Block>) -> bool {
+        self.read(read).is_some_and(|it| it.value < self.flushed)
+    }
 }
 
 #[derive(Default)]
@@ -382,6 +386,8 @@ struct RollbackState {
     journal: OnceLock<usize>,
     /// The counters by journal. Each check copies a counter before it reads the disk.
     counters: Mutex<BTreeMap<usize, Counter>>,
+    /// The counters as the node's predecessor knew them, if this node rejoins in its place.
+    inherited: OnceLock<Vec<Counter>>,
     /// Held while a block with the node's counter is rewritten.
     rewriting: Mutex<()>,
     /// The values that the node has completely written to the two copies of its counter.
@@ -602,13 +608,31 @@ impl GuardedDevice {
     /// works after the node has stopped.
     pub(crate) fn is_newer_than(&self, disk: &dyn Store) -> bool {
         let read = |offset, bytes| read_block(disk, offset, bytes);
+        self.is_marked(read) || (self.known_counters().iter()).any(|it| it.has_decreased(read))
+    }
+
+    fn known_counters(&self) -> Vec<Counter> {
         if let Some(&own) = self.rollback.journal.get() {
             self.raise_flushed(own, self.rollback.flushed.load(Ordering::SeqCst));
         }
-        let counters = locked(&self.rollback.counters).clone();
-        let has_decreased =
-            |it: &Counter| it.read(read).is_some_and(|found| found.value < it.flushed);
-        self.is_marked(read) || counters.values().any(has_decreased)
+        Vec::from_iter(locked(&self.rollback.counters).values().copied())
+    }
+
+    /// Takes over what the stopped node of a rejoining mount knew about the same volume.
+    pub(crate) fn inherit_counters(&self, predecessor: &Self) {
+        (self.rollback.inherited).get_or_init(|| predecessor.known_counters());
+    }
+
+    /// Fails if the disk lacks flushed writes that the node's predecessor has seen. A starting node calls this after
+    /// each of its long waits, because a replay would change the old copy, and its own counter could hide the loss. It
+    /// does not mark the disk, which an operator may have repaired and mounted during the wait.
+    pub(crate) fn check_inherited_counters(&self) -> Result<(), VolumeError> {
+        let read = |offset, bytes| self.read_unleased(offset, bytes);
+        let mut inherited = self.rollback.inherited.get().into_iter().flatten();
+        match inherited.any(|it| it.has_decreased(read)) {
+            true => Err(VolumeError::Write(io::Error::other(OLD_COPY))),
+            false => Ok(()),
+        }
     }
 
     /// Returns whether the node has found that its disk is an old copy.

@@ -91,7 +91,8 @@ pub(crate) fn node_config(name: &str, volume: &Path, endpoint: &str) -> NodeConf
 
 /// Starts a node in this process. It needs no fence, because the whole run ends when one of its nodes dies.
 pub(crate) fn start_node(config: NodeConfig) -> Result<Node, NodeError> {
-    Node::try_start(config, Fence::Lease, None, &Cancel::default()).map_err(|failed| failed.error)
+    Node::try_start(config, Fence::Lease, None, None, &Cancel::default())
+        .map_err(|failed| failed.error)
 }
 
 /// Creates a volume, and writes the whole backing file, so that later I/O never takes the host inode's lock. A node

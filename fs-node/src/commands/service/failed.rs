@@ -227,12 +227,19 @@ impl Failed<'_> {
             ending.as_mut().await;
             has_ended.set(true);
         };
-        let new = match Member::join(self.config, address, REJOIN_WAIT_MAX, ended).await {
+        let joining = Member::join(
+            self.config,
+            address,
+            Some(&self.node),
+            REJOIN_WAIT_MAX,
+            ended,
+        );
+        let new = match joining.await {
             Ok(Ok(new)) => new,
             Err(error) if !has_ended.get() => return Err(error),
             _ => return Ok(None),
         };
-        // The storage may have gone back while the new node waited.
+        // The device's name may have got another disk since the new node opened it.
         if self.finds_old_copy().await {
             let _ = new.leave().await;
             return Ok(None);

@@ -65,10 +65,12 @@ pub(super) struct Member {
 
 impl Member {
     /// Joins, and announces the node if it has an address. Retries temporary failures for the time `patience`. If the
-    /// future `ending` completes first, leaves again and returns that future's output as the inner `Err`.
+    /// future `ending` completes first, leaves again and returns that future's output as the inner `Err`. For a rejoin,
+    /// `predecessor` is the mount's stopped node.
     pub(super) async fn join<T>(
         config: &ServiceConfig,
         address: Option<&str>,
+        predecessor: Option<&Node>,
         patience: Duration,
         ending: impl Future<Output = T>,
     ) -> anyhow::Result<Result<Self, T>> {
@@ -83,7 +85,7 @@ impl Member {
         };
         let mut joining = pin!(async {
             loop {
-                let joined = join(config, address, &cancel, may_retry, report).await;
+                let joined = join(config, address, predecessor, &cancel, may_retry, report).await;
                 if let Some(joined) = joined.transpose() {
                     break joined;
                 }
@@ -172,6 +174,7 @@ async fn explain_wait(config: &ServiceConfig) -> Infallible {
 /// is free, or the disk is failing over or still has the reservation key of this host's former node.
 async fn start(
     config: &ServiceConfig,
+    predecessor: Option<&Node>,
     cancel: &Cancel,
     may_retry: &impl Fn() -> bool,
     report: impl Fn(String),
@@ -206,8 +209,11 @@ async fn start(
                 checked => candidate = Some(checked?),
             }
         }
+        let predecessor = predecessor.cloned();
         // A node's calls block their thread.
-        let starting = spawn_blocking(move || Node::try_start(config, fence, dedicated, &cancel));
+        let starting = spawn_blocking(move || {
+            Node::try_start(config, fence, dedicated, predecessor.as_ref(), &cancel)
+        });
         let started = match starting.await? {
             Err(failed) if failed.is_expired && may_retry() => continue,
             started => started.map_err(|failed| failed.error),
@@ -253,11 +259,12 @@ fn check_uuid(path: &Path, wanted: Uuid) -> anyhow::Result<()> {
 async fn join(
     config: &ServiceConfig,
     address: Option<&str>,
+    predecessor: Option<&Node>,
     cancel: &Cancel,
     may_retry: impl Fn() -> bool,
     report: impl Fn(String),
 ) -> anyhow::Result<Option<Member>> {
-    let (node, candidate) = start(config, cancel, &may_retry, report).await?;
+    let (node, candidate) = start(config, predecessor, cancel, &may_retry, report).await?;
     let mut member = Member {
         node,
         presence: None,

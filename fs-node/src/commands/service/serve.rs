@@ -84,10 +84,11 @@ async fn until_end(config: &mut ServiceConfig) -> anyhow::Result<ExitCode> {
         .mount
         .as_ref()
         .map_or(Duration::ZERO, |mount| mount.patience);
-    let member = match Member::join(config, address.as_deref(), patience, &mut stop_signal).await? {
-        Ok(member) => member,
-        Err(code) => return Ok(code),
-    };
+    let member =
+        match Member::join(config, address.as_deref(), None, patience, &mut stop_signal).await? {
+            Ok(member) => member,
+            Err(code) => return Ok(code),
+        };
     let is_quiet = config.mount.iter().any(|mount| mount.caller.is_some());
     let mut mounted = None;
     if let Some(mount) = &mut config.mount {

@@ -207,25 +207,29 @@ fn a_mount_that_was_cut_off_does_not_rejoin_on_an_old_copy() {
     end(one);
 }
 
-/// The thread that checks the counters is held up, so only the check before the rejoin finds the old copy.
+/// The mount has checked the disk, and its new node has yet to reach the servers when the storage goes back.
 #[test]
-fn a_mount_that_is_unmounted_right_after_it_has_reported_an_old_copy_ends_with_that_cause() {
+fn a_rejoin_that_has_begun_writes_nothing_to_an_old_copy() {
     let Some(stage) = pause::stage() else { return };
     let [one, other] = stage.pair(&["--rejoin"]);
     copy_and_write(&stage, &[&one, &other]);
+    let [connecting, giving_up] =
+        ["before-connecting", "before-giving-up-old-copy"].map(|it| stage.stop_at(&one, &[it]));
     cut_off(&stage, &one);
     await_purge(&stage);
     other.unmount();
-    let checker = stage.stop_at(&one, &["counters-checked"]);
-    checker.await_arrival();
-    let giving_up = stage.stop_at(&one, &["before-giving-up-old-copy"]);
-    restore(&stage, "old");
     run(&mut stage.dlm(&["fault", "heal"]));
+    connecting.await_arrival();
+    restore(&stage, "old");
+    drop(connecting);
+    assert_withdraws(&one);
+    // An unmount that follows the report immediately must end with the same cause.
     giving_up.await_arrival();
     umount(&one.dir);
     one.await_log(&format!("had failed: the disk {OLD_COPY}"), 1);
-    drop((checker, giving_up));
+    drop(giving_up);
     assert_eq!(one.wait().code(), Some(1));
+    run(stage.command("cmp").args(["volume", "old"]));
 }
 
 /// If a host is both a node and the storage server, its crash loses the unflushed writes that others have read.
