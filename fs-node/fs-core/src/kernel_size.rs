@@ -220,6 +220,8 @@ struct Correction {
     /// Whether a direct write was in progress during a truncation of the page cache, and may undo the new size.
     awaits_direct: bool,
     cut: Option<Truncation>,
+    /// Whether a probe has shown that the kernel no longer has the placeholder, or has failed.
+    is_placeholder_gone: bool,
     is_probing: bool,
     /// Whether the probe began after the last reply and the last raise. An earlier probe cannot show their effect.
     is_probe_new: bool,
@@ -483,6 +485,7 @@ impl KernelSize {
                 is_raised && is_lowered && has_rights && !self.is_cutting()
             }
             Need::Grant => self.work.cut.is_none(),
+            Need::Pages if self.blocks_reads() => false,
             Need::Pages
                 if self.work.is_cut_blocked && self.has_waited(now, self.timing.extension) =>
             {
@@ -630,6 +633,7 @@ impl KernelSize {
         if !self.work.is_probe_new {
             return;
         }
+        self.note_probed_placeholder(size);
         let has_fallen = size.map(|size| size <= self.file.size);
         self.is_falling &= !has_fallen.unwrap_or_else(|| self.has_waited(now, self.timing.holder));
         // If the probe failed, assume after a long wait that the raise has set the size and is blocked on the last
