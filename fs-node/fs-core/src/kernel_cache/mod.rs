@@ -400,11 +400,14 @@ impl KernelCache {
         }
     }
 
-    /// Notes that pass number `count` of this recall took `took` µs, and parks requests for twice that long. On a slow
-    /// host, a pass takes longer than the delays in [`Timing`]. Without this back-off, parked reads would be served and
-    /// would refill pages during every pass.
+    /// Notes that pass number `count` of this recall went on for `took` µs after the last parked request was served,
+    /// and parks requests longer by twice that time. On a slow host, a pass takes longer than the delays in [`Timing`].
+    /// Without this back-off, parked reads would be served and would refill pages during every pass.
+    ///
+    /// The time before does not count, because the pass may have been waiting for that request. Each delay would then
+    /// double the next one.
     pub fn back_off(&mut self, count: u32, took: u64) {
-        self.slowness_max = (2 * took).min(BACK_OFF_MAX);
+        self.slowness_max = (self.slowness_max + 2 * took).min(BACK_OFF_MAX);
         // The first passes often wait for a parked read, so longer parking would only slow them down.
         self.slowness = if count < 3 { 0 } else { self.slowness_max };
     }

@@ -63,7 +63,7 @@ impl KernelCache {
         if self.invalidations.is_empty() && self.requests.iter().all(can_wait) {
             (self.loan, self.is_recalled, self.has_passed) = (State::Un, false, false);
             self.read_lately = PageSet::default();
-            self.back_off(0, 0);
+            (self.slowness, self.slowness_max) = (0, 0);
             self.refilled = self.refilled.take().map(|_| PageSet::default());
             out.push(Output::Lend(State::Un));
         }

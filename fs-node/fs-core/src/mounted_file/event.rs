@@ -232,8 +232,8 @@ pub enum Input<'a> {
 
     /// An [`Output::Invalidate`] has dropped its pages, and may still wait for their write-backs.
     Dropped(Purpose),
-    /// An invalidation has finished, including the write-backs of its pages. The number is the invalidation's duration
-    /// in microseconds.
+    /// An invalidation has finished, including the write-backs of its pages. The number is the time in microseconds
+    /// since the invalidation began, or since a later [`Output::Serve`] of a read, write or resize.
     Invalidated(Purpose, u64),
     /// Completes an [`Output::AwaitRepair`].
     RepairAwaited(u64),

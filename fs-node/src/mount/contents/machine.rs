@@ -232,6 +232,11 @@ impl Contents {
             Job::Write(write, _) if write.kind == WriteKind::WriteBack => Lane::WriteBacks,
             _ => Lane::Writes,
         };
+        if lane != Lane::WriteBacks
+            && let Some(busy) = inode.state().if_busy()
+        {
+            busy.served_at = self.tasks.now();
+        }
         let (contents, number) = (Arc::clone(self), inode.number);
         let start = move |share: Option<Share>| {
             contents.spawn_in_lane(Pool::Transfers, (number, lane), move |contents, owner| {

@@ -141,6 +141,7 @@ impl Contents {
             if let Purpose::Repair(id) = purpose {
                 steps.state.busy().repairs.remove(&id);
             }
+            let began = (steps.state.if_busy()).map_or(began, |it| it.served_at.max(began));
             steps.step(Input::Invalidated(
                 purpose,
                 contents.tasks.now().since(began),

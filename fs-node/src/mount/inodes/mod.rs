@@ -20,6 +20,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use fs_core::gfs2::disk::{Dinode, FileType, Inum};
+use fs_core::kernel_cache::Tick;
 use fs_core::kernel_places::Input::Forgotten;
 use fs_core::mounted_file::MountedFile;
 use fs_node_filesystem::for_mount::{CachedInode, needs_access_time};
@@ -148,6 +149,8 @@ pub(crate) struct Busy {
     pub(crate) jobs: HashMap<u64, Box<dyn Any + Send>>,
     /// The jobs of the writes whose pages are being invalidated, each with the invalidating thread once it has started.
     pub(crate) repairs: HashMap<u64, Option<OwnThread>>,
+    /// When the last read, write or resize began to be served.
+    pub(crate) served_at: Tick,
     /// The id of the request that opened the first handle.
     pub(crate) opened: u64,
     /// The thread that opened each handle, for the lock graph.
