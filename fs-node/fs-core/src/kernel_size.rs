@@ -85,7 +85,8 @@
 //! zeros up to the old size, and a program would get those zeros as data. So a read waits until a probe shows the new
 //! size. It needs no call, which would only wait for the truncating thread.
 //!
-//! `placeholder.rs` covers the system calls that use the cached size before any request could correct it.
+//! `placeholder.rs` covers the system calls that use the cached size before any request could correct it, and
+//! `overshoot.rs` covers an append that undoes a correction.
 //! `tests/model/src/mount/sizes.rs` runs this state machine against a model of the kernel.
 //!
 //! # Kernel assumptions
@@ -119,6 +120,7 @@
 //!   existing data. Tests: `a_write_with_rwf_noappend_lands_at_its_offset`, `appended_records_stay_whole`.
 
 mod event;
+mod overshoot;
 mod placeholder;
 pub(crate) mod rest;
 
@@ -129,6 +131,7 @@ use core::mem::take;
 use glock_core::Tick;
 
 pub use self::event::{Attributes, Call, Input, Need, Outcome, Output, Thread, Verdict};
+use self::overshoot::{Overshoot, Writer};
 
 /// Delays in microseconds. They select how the size is corrected. A bad choice only costs time or a retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -258,9 +261,7 @@ pub struct KernelSize {
     change: Option<Change>,
     direct_writes: u32,
     is_hidden: bool,
-    /// Whether [`Input::Overshot`] is still to come. Until then no reply counts as applied: the kernel discards a
-    /// reply's size during a cached append, and any append overwrites that size.
-    will_overshoot: bool,
+    overshoot: Option<Overshoot>,
     work: Correction,
 }
 
@@ -358,10 +359,12 @@ impl KernelSize {
             }
             Input::Changed {
                 thread,
+                kernel_start,
                 kernel_end,
                 file_end,
-            } => self.note_change(thread, kernel_end, file_end),
-            Input::Overshot => self.will_overshoot = false,
+            } => self.note_change(thread, kernel_start, kernel_end, file_end),
+            Input::Overshot => self.note_writer(Writer::Answered),
+            Input::WriterBlocked => self.note_writer(Writer::Blocked),
             Input::DirectBegun(end) => {
                 self.direct_writes += 1;
                 self.note_direct(end);
@@ -384,10 +387,14 @@ impl KernelSize {
                 let waiter = self.waiter(id, thread, need);
                 self.work.waiters.push(waiter);
             }
+            Input::Cancel(id) => {
+                let cancelled = self.work.waiters.extract_if(.., |it| it.id == id);
+                out.extend(cancelled.map(|it| Output::Release(it.id, Verdict::Retry)));
+            }
             Input::Raised(size) => self.note_raise(size, size),
             Input::Asked(call) => *self.stage(call) = Stage::Asked(self.file),
             Input::Blocked => self.work.is_cut_blocked = self.is_cutting(),
-            Input::Ended(call, Outcome::Applied) if self.will_overshoot => {
+            Input::Ended(call, Outcome::Applied) if self.will_overshoot() => {
                 self.end_call(call, Outcome::Discarded, out)
             }
             Input::Ended(call, outcome) => self.end_call(call, outcome, out),
@@ -448,8 +455,9 @@ impl KernelSize {
     /// page cache. A locked call that is still waiting runs afterwards. Once the locked call has the inode lock, every
     /// write that the truncation may have damaged has finished.
     fn is_lock_stuck(&self, now: Tick) -> bool {
-        self.work.cannot_lock
-            || self.work.locked == Stage::Started && self.has_waited(now, self.timing.holder)
+        let has_waited =
+            self.work.locked == Stage::Started && self.has_waited(now, self.timing.holder);
+        (self.work.cannot_lock || has_waited) && !self.awaits_overshoot(now)
     }
 
     const fn stage(&mut self, call: Call) -> &mut Stage {
@@ -589,15 +597,21 @@ impl KernelSize {
             (self.least, self.most) = (size, size);
         }
         (self.is_contested, self.changer) = (false, None);
+        self.note_overshoot(None);
     }
 
-    fn note_change(&mut self, thread: Thread, kernel_end: u64, file_end: u64) {
+    fn note_change(&mut self, thread: Thread, kernel_start: u64, kernel_end: u64, file_end: u64) {
         self.change = None;
         if kernel_end == 0 {
             return;
         }
         self.resize(self.file.size.max(file_end));
-        (self.most, self.will_overshoot) = (self.most.max(kernel_end), kernel_end > file_end);
+        self.most = self.most.max(kernel_end);
+        self.overshoot = (kernel_end > file_end).then_some(Overshoot {
+            start: kernel_start,
+            end: kernel_end,
+            writer: Writer::Unanswered,
+        });
         let coming = self.coming.map_or(kernel_end, |it| kernel_end.max(it.1));
         (self.coming, self.changer) = (Some((thread, coming)), thread);
         self.recent = (self.recent.0.max(kernel_end.min(self.file.size)), self.most);
@@ -626,6 +640,7 @@ impl KernelSize {
         (self.least, self.most) = (attributes.size, attributes.size.max(self.work.direct_end));
         (self.coming, self.imposed, self.is_contested) = (None, None, false);
         (self.rights, self.work.was_discarded) = (attributes.rights, false);
+        self.note_overshoot(None);
     }
 
     fn note_probe(&mut self, now: Tick, size: Option<u64>) {
@@ -634,6 +649,7 @@ impl KernelSize {
             return;
         }
         self.note_probed_placeholder(size);
+        self.note_overshoot(size);
         let has_fallen = size.map(|size| size <= self.file.size);
         self.is_falling &= !has_fallen.unwrap_or_else(|| self.has_waited(now, self.timing.holder));
         // If the probe failed, assume after a long wait that the raise has set the size and is blocked on the last
@@ -648,7 +664,7 @@ impl KernelSize {
         for call in [Call::Locked, Call::Unlocked] {
             if let Stage::Answered(attributes) = *self.stage(call)
                 && size == Some(attributes.size)
-                && !self.will_overshoot
+                && !self.will_overshoot()
             {
                 let rights = self.rights;
                 *self.stage(call) = Stage::Applied;
@@ -774,6 +790,7 @@ impl KernelSize {
         };
         let stages = [self.work.locked, self.work.unlocked];
         let is_answered = stages.iter().any(|it| matches!(it, Stage::Answered(_)));
+        let is_overshooting = self.is_overshooting();
         let may_raise = !is_answered && !self.is_hidden && !self.is_contested;
         // The reply to a change in progress could undo the raise.
         if self.least < floor && may_raise && self.work.raise.is_none() && self.change.is_none() {
@@ -790,7 +807,7 @@ impl KernelSize {
             out.push(Output::Start(Call::Unlocked));
         }
         let is_changing = is_answered || work.raise.is_some() || self.is_falling;
-        if is_due && may_hold_pages && is_changing && !work.is_probing {
+        if is_due && (may_hold_pages && is_changing || is_overshooting) && !work.is_probing {
             (work.is_probing, work.is_probe_new) = (true, true);
             out.push(Output::Probe);
         }

@@ -3,6 +3,7 @@
 //! sides the other.
 
 mod from_end;
+mod overshoots;
 mod placeholder;
 mod rewrites;
 

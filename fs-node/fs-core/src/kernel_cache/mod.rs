@@ -65,6 +65,7 @@
 //! |---|---|
 //! | A buffered write is suspect if the kernel has read its pages since an invalidation. | The race above may have occurred. |
 //! | A direct write is suspect if the kernel has read its pages, unless another direct write has ended beyond those pages since that read. | The kernel drops the pages only once before a direct write, but may send the write in several parts. A page that is read in between has the old data, and a store into the page would cause the old data to be written back. |
+//! | An append that makes the kernel's size too large gets its reply while a deferred read blocks its repair. | That read waits until the size has been lowered, which is possible only after the reply. |
 //! | A write-back also gets a repair if it ends before both the end of its page and EOF. | Since Linux 6.17, a write-back zeroes the page past the kernel's cached size, even if another node has appended data there. |
 //!
 //! # Direct I/O without a loan
@@ -178,6 +179,8 @@ struct Invalidation {
     patches: Vec<Patch>,
     /// For a repair, the deadline for the reply to its write. `None` once the reply has been sent.
     answer_at: Option<Tick>,
+    /// Whether the deferred reads wait for that reply ([`KernelCache::answer_before_reads`]).
+    precedes_reads: bool,
     is_draining: bool,
 }
 
@@ -190,6 +193,7 @@ impl Invalidation {
             saved_at: since,
             patches: Vec::new(),
             answer_at: None,
+            precedes_reads: false,
             is_draining: false,
         }
     }
@@ -318,6 +322,26 @@ impl KernelCache {
     #[must_use]
     pub(crate) const fn has_requests(&self) -> bool {
         !self.requests.is_empty()
+    }
+
+    /// Returns whether the repair of this write may be waiting for a request that can end before the write's reply.
+    pub(crate) fn may_delay_repair(&self, id: u64) -> bool {
+        let mut running = self.invalidations.iter();
+        let repair = running.find(|one| one.purpose == Purpose::Repair(id) && one.precedes_reads);
+        let blocks = |(read, _): &(Request, Stage)| {
+            repair.is_some_and(|one| one.pages.overlaps(&locked(read)))
+        };
+        let is_blocked =
+            self.requests.iter().all(is_deferred_read) && self.requests.iter().any(blocks);
+        self.has_requests() && !is_blocked
+    }
+
+    /// Notes that no deferred read can be served before this write has its reply. Such a read may block the write's
+    /// repair, so the reply is due as soon as there is one. The caller must then call `step`.
+    pub(crate) fn answer_before_reads(&mut self, id: u64) {
+        for one in &mut self.invalidations {
+            one.precedes_reads |= one.purpose == Purpose::Repair(id);
+        }
     }
 
     /// Adds a bypass through a writable handle. Any number of bypasses may run at once, also on several nodes. The
@@ -662,12 +686,17 @@ impl KernelCache {
         }
     }
 
-    /// Replies to each write whose repair seems to be blocked by the writer. Returns the next deadline.
+    /// Replies to each write whose repair seems to be blocked by the writer, or by a read that waits for the reply.
+    /// Returns the next deadline.
     fn answer_overdue(&mut self, now: Tick, out: &mut Vec<Output>) -> Tick {
         for at in 0..self.invalidations.len() {
             let repair = &mut self.invalidations[at];
+            let is_awaited = repair.precedes_reads && self.requests.iter().any(is_deferred_read);
             if let Purpose::Repair(id) = repair.purpose
-                && repair.answer_at.take_if(|at| *at <= now).is_some()
+                && repair
+                    .answer_at
+                    .take_if(|at| *at <= now || is_awaited)
+                    .is_some()
             {
                 self.answer(id, out);
             }
@@ -1009,6 +1038,10 @@ impl KernelCache {
         self.invalidate(Invalidation::new(purpose, pages, now), out);
         purpose
     }
+}
+
+fn is_deferred_read((request, stage): &(Request, Stage)) -> bool {
+    request.kind == Kind::Read && *stage == Stage::Deferred
 }
 
 const fn is_sweep(invalidation: &Invalidation) -> bool {

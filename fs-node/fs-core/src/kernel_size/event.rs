@@ -57,7 +57,7 @@ pub enum Outcome {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Verdict {
     Go,
-    /// The change must not be made. The program can repeat it.
+    /// The request must fail. The program or the kernel can repeat it.
     Retry,
     /// The driver cannot reach the file through its own mount.
     Unreachable,
@@ -89,15 +89,18 @@ pub enum Input {
     /// The driver begins a change for which the state machine has returned [`Verdict::Go`].
     Changing,
     /// The change has finished. The file's size is at least `file_end`, and the kernel will raise its cached size to
-    /// `kernel_end`.
+    /// `kernel_end`. For a write, `kernel_start` is the offset in its request.
     Changed {
         thread: Thread,
+        kernel_start: u64,
         kernel_end: u64,
         file_end: u64,
     },
     /// The driver replies to an append whose `kernel_end` was beyond its `file_end`, so the kernel's size becomes too
     /// large.
     Overshot,
+    /// The thread that has got that reply waits for the page of a delayed read.
+    WriterBlocked,
     /// A direct write that needs no loan begins. The kernel may raise its size to this end offset.
     DirectBegun(u64),
     DirectEnded(Thread, u64),
@@ -111,6 +114,8 @@ pub enum Input {
     /// The request with this id has to wait, because `KernelSize::verdict` has no result for it yet. The request gets
     /// one [`Output::Release`].
     Wait(u64, Thread, Need),
+    /// Ends the wait of this request at once, with [`Verdict::Retry`].
+    Cancel(u64),
     /// Completes an [`Output::Raise`].
     Raised(u64),
     /// The call's request has arrived. The driver has sent `Seen`, and keeps the loan until `Ended`.

@@ -27,7 +27,10 @@
 //! An append holds the inode lock until it has sent its last request. Otherwise two long records could be interleaved.
 //! Test: `a_record_of_any_shape_stays_whole`.
 
-use super::event::{Output, Route, Write};
+use alloc::vec::Vec;
+use core::ops::Range;
+
+use super::event::{Output, Request, Route, Write};
 use super::last_page::PAGE;
 use super::state::{Append, Ends, Record, Stage};
 use super::step::Step;
@@ -143,6 +146,42 @@ impl Step<'_> {
         if !is_kept && self.file.append == Append::Between {
             self.file.append = Append::None;
         }
+    }
+
+    /// Keeps the reply to an append that makes the kernel's size too large from waiting for a read. Reads wait until
+    /// that size has been lowered again, and their locked pages can block the append's repair meanwhile.
+    pub(super) fn precede_reads_if_overshooting(&mut self, id: u64, ends: Ends) {
+        if ends.kernel > ends.file {
+            self.file.pages.answer_before_reads(id);
+            self.cancel_obstructing_reads();
+            self.wake_pages();
+        }
+    }
+
+    /// Fails the delayed reads on whose pages an overshooting writer would block (`kernel_size/overshoot.rs`).
+    pub(super) fn cancel_obstructing_reads(&mut self) {
+        let reads = self.delayed_reads();
+        let obstructing = reads.filter(|(_, it)| self.file.size.obstructs_overshoot(it));
+        for id in Vec::from_iter(obstructing.map(|(id, _)| id)) {
+            self.step_size(size::Input::Cancel(id));
+        }
+    }
+
+    /// Notes that an overshooting writer waits for a page. That is a deadlock only if a delayed read has locked the page.
+    pub(super) fn note_blocked_writer(&mut self) {
+        let size = &self.file.size;
+        if size.overshooter().is_some()
+            && (self.delayed_reads()).any(|(_, it)| size.may_block_writer(it))
+        {
+            self.step_size(size::Input::WriterBlocked);
+        }
+    }
+
+    fn delayed_reads(&self) -> impl Iterator<Item = (u64, &Range<u64>)> {
+        self.file.jobs.iter().filter_map(|job| match &job.request {
+            Request::Read(bytes) if job.stage == Stage::AwaitsSize => Some((job.id, bytes)),
+            _ => None,
+        })
     }
 
     /// Corrects the kernel's size after a misplaced append, once the copy at the wrong offset has been dropped from the

@@ -246,6 +246,8 @@ pub enum Input<'a> {
     Raised(u64),
     /// Completes an [`Output::Probe`], with the kernel's size if the daemon could read it.
     Probed(Option<u64>),
+    /// The thread of `MountedFile::overshooter` waits for a page.
+    WriterBlocked,
     /// The thread of [`Call::Unlocked`] sleeps in the kernel.
     CallBlocked,
     CallEnded(Call, CallEnd),

@@ -243,10 +243,16 @@ impl MountedFile {
         self.active().is_some_and(|it| it.pages.is_saving())
     }
 
-    /// Returns whether a job is under way for which an invalidation may be waiting.
+    /// Returns whether a job is under way that needs the loan.
     #[must_use]
     pub fn has_transfers(&self) -> bool {
         self.active().is_some_and(|it| it.pages.has_requests())
+    }
+
+    /// Returns whether the repair of this write may be waiting for a job that can end before the write's reply.
+    #[must_use]
+    pub fn may_delay_repair(&self, id: u64) -> bool {
+        (self.active()).is_some_and(|it| it.pages.may_delay_repair(id))
     }
 
     /// Lists the jobs that wait for a loan and that [`Input::Abandoned`] can fail without harm to other programs, each
@@ -332,6 +338,12 @@ impl MountedFile {
         self.active()?.size.changer()
     }
 
+    /// Returns the thread whose append is about to make the kernel's size too large, once it has its reply.
+    #[must_use]
+    pub fn overshooter(&self) -> Thread {
+        self.active()?.size.overshooter()
+    }
+
     /// Shifts the stored timestamps of one timer, so that a model can compare states from different times.
     pub fn rebase(&mut self, timer: Timer, shift: impl Fn(Tick) -> Tick) {
         match (&mut self.0, timer) {
@@ -407,6 +419,7 @@ impl Step<'_> {
             Input::SizeUnknown => self.set_placeholder(),
             Input::Raised(size) => self.step_size(ToSize::Raised(size)),
             Input::Probed(size) => self.step_size(ToSize::Probed(size)),
+            Input::WriterBlocked => self.note_blocked_writer(),
             Input::CallBlocked => self.step_size(ToSize::Blocked),
             Input::CallEnded(call, end) => self.end_call(call, end),
             Input::Timer(Timer::Size) => self.step_size(ToSize::Timer),

@@ -174,13 +174,10 @@ impl Step<'_> {
                 patches,
             } => self.serve(id, suspect, patches),
             pages::Output::Fail(id) => self.fail(id),
-            pages::Output::Answer(id) => {
-                self.file.note_dropped(id);
-                match self.file.job(id).stage {
-                    Stage::Repairing(_) => self.out.push(Output::AwaitRepair(id)),
-                    _ => self.answer_write(id),
-                }
-            }
+            pages::Output::Answer(id) => match self.file.job(id).stage {
+                Stage::Repairing(_) => self.out.push(Output::AwaitRepair(id)),
+                _ => self.answer_write(id),
+            },
             pages::Output::Invalidate(purpose, pages) => {
                 if let Some(stage) = self.stage_of_repaired(purpose)
                     && let Stage::Written(landing) = *stage

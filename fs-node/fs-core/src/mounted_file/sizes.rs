@@ -69,6 +69,7 @@ impl Step<'_> {
         let end = end.unwrap_or(0);
         self.step_size(Input::Changed {
             thread,
+            kernel_start: end,
             kernel_end: end,
             file_end: end,
         });

@@ -57,8 +57,9 @@ impl Step<'_> {
             Request::Read(_) => {
                 self.file.note_read();
                 self.see(seen);
-                if self.admit(id, Need::Pages) {
-                    self.out.push(Output::Proceed);
+                match self.admit(id, Need::Pages) {
+                    true => self.out.push(Output::Proceed),
+                    false => self.cancel_obstructing_reads(),
                 }
             }
             // The program's thread holds the kernel's inode lock during a resize or a write, and `Locked` says so.
@@ -228,6 +229,7 @@ impl Step<'_> {
         patches.extend(self.zeroed_by(&write));
         self.step_size(size::Input::Changed {
             thread,
+            kernel_start: write.bytes.start,
             kernel_end: ends.kernel,
             file_end: ends.file,
         });
@@ -243,6 +245,7 @@ impl Step<'_> {
             // This append was written at the file's real EOF, which is not where the kernel has cached its data.
             self.repair(id, Landing::Misplaced(ends), patches);
         }
+        self.precede_reads_if_overshooting(id, ends);
     }
 
     /// Returns patches that make the kernel drop the pages that it may have zeroed for this write.
@@ -289,6 +292,7 @@ impl Step<'_> {
             Stage::Repairing(landing) => (landing, true),
             _ => unreachable!("the write is over"),
         };
+        self.file.note_dropped(id);
         self.file.history.last_page.note_answer(id, is_stalled);
         match landing {
             Landing::Refused(refusal) => self.answer(id, Err(refusal)),

@@ -104,6 +104,11 @@ pub(crate) fn is_running(thread: u32) -> bool {
     state_of(thread) == Some('R')
 }
 
+/// Returns whether a thread sleeps uninterruptibly, as it does while it waits for a locked page.
+pub(crate) fn is_blocked(thread: u32) -> bool {
+    state_of(thread) == Some('D')
+}
+
 /// Returns the CPU time that a thread has used. The kernel updates it at each timer tick.
 pub(crate) fn cpu_time(thread: u32) -> Option<Duration> {
     let text = proc_file(thread, "schedstat")?;

@@ -288,9 +288,7 @@ impl Contents {
                     contents.step(inode, Input::Raised(size));
                 })
             }
-            Output::Probe => self.ask_kernel(inode, "tell the size", |contents, inode| {
-                contents.step(inode, Input::Probed(contents.probe_size(inode)));
-            }),
+            Output::Probe => self.ask_kernel(inode, "tell the size", Self::probe),
             Output::Call(call) => {
                 self.ask_kernel(inode, "correct the size", move |contents, inode| {
                     contents.counters.invalidations.count("size");

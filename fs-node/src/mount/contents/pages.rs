@@ -10,9 +10,9 @@
 //!
 //! - An invalidation unmaps a page and writes it back before it drops the page. Otherwise a recall would lose data that
 //!   programs have stored through a mapping. Test: `atomic_additions_all_count`.
-//! - If a repair stalls, it is waiting for a page that the writer itself keeps locked until its reply, so the daemon
-//!   replies early. A repair counts as stalled if its thread is asleep while the file has no other request, or has been
-//!   asleep for a second. If it were waiting for something else, a read could briefly see the old data. Test:
+//! - If a repair stalls, it is waiting for a page that stays locked until the write's reply, so the daemon replies
+//!   early. A repair counts as stalled if its thread is asleep while no other request of the file can proceed, or has
+//!   been asleep for a second. If it were waiting for something else, a read could briefly see the old data. Test:
 //!   `writes_and_stores_share_a_page`.
 
 use std::mem::take;
@@ -174,9 +174,8 @@ impl Contents {
         }
     }
 
-    /// Delays a write's reply until its repair has ended, or is blocked on the page that the writer has locked. The
-    /// state machine infers from the elapsed time that the repair is blocked, but the repair's thread may only be
-    /// waiting for a CPU.
+    /// Delays a write's reply until its repair has ended, or is blocked on a page that stays locked until the reply.
+    /// The state machine only suspects that the repair is blocked, and the repair's thread may be waiting for a CPU.
     pub(super) fn await_repair(&self, inode: &Inode, id: u64) {
         let (mut asleep_at, mut stuck_at) = (None, None);
         loop {
@@ -188,7 +187,7 @@ impl Contents {
             asleep_at = may_sleep.then(|| asleep_at.unwrap_or_else(Instant::now));
             let is_stuck = || {
                 self.connection.kernel().readers.has_read_all()
-                    && !inode.state().file.has_transfers()
+                    && !inode.state().file.may_delay_repair(id)
                     && is_asleep()
             };
             let seems_stuck = may_sleep && is_stuck();

@@ -28,7 +28,7 @@ use super::Contents;
 use super::batches::SharedStep;
 use super::jobs::Job;
 use crate::mount::call::Call;
-use crate::mount::callers::caller::{Caller, is_running};
+use crate::mount::callers::caller::{Caller, is_blocked, is_running};
 use crate::mount::connection::own_calls::{Purpose, ask_for_attributes, cached_size, touch};
 use crate::mount::inodes::{Inode, InodeState, Sent};
 use crate::mount::reply::{EINTR, Errno, Reply};
@@ -70,6 +70,14 @@ impl InodeState {
 }
 
 impl Contents {
+    pub(super) fn probe(self: &Arc<Self>, inode: &Arc<Inode>) {
+        let overshooter = inode.state().file.overshooter();
+        if overshooter.is_some_and(is_blocked) {
+            self.step(inode, Input::WriterBlocked);
+        }
+        self.step(inode, Input::Probed(self.probe_size(inode)));
+    }
+
     pub(super) fn probe_size(self: &Arc<Self>, inode: &Inode) -> Option<u64> {
         let inum = inode.inum();
         let probe = move |root: BorrowedFd<'_>| cached_size(root, inum);

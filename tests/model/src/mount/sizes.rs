@@ -116,6 +116,8 @@ pub struct Scene {
     pub has_whole_pages: bool,
     /// Whether a thread can be so slow to apply the answer to its own write or truncation that the daemon times out.
     pub starves_changes: bool,
+    /// Whether [`Timing::extension`] never passes. Then nothing excuses a size that is too large.
+    pub is_patient: bool,
     pub injected_bug: Option<InjectedBug>,
 }
 
@@ -139,6 +141,7 @@ pub fn check(scene: &Scene) -> Result<usize, Found> {
         is_flocked: false,
         has_ids: scene.has_ids,
         starves_changes: scene.starves_changes,
+        is_patient: scene.is_patient,
         injected_bug: None,
         fault: None,
     };
@@ -376,6 +379,7 @@ struct Pair {
     is_flocked: bool,
     has_ids: bool,
     starves_changes: bool,
+    is_patient: bool,
     injected_bug: Option<InjectedBug>,
     fault: Option<Fault>,
 }
@@ -462,7 +466,8 @@ impl Pair {
         match short {
             // The kernel's size is above every allowed one. Only a long wait or a starved change excuses that.
             _ if bit > allowed => {
-                self.require(here.has_given_way || self.starves_changes, Fault::StaleSize);
+                let is_excused = here.has_given_way || self.starves_changes && !self.is_patient;
+                self.require(is_excused, Fault::StaleSize);
             }
             Some(short) => self.require(allowed & bit != 0, short),
             None => {}
@@ -603,7 +608,9 @@ impl World for Pair {
             if here.is_armed {
                 actions.extend((here.since > 1).then_some(Action::Wait(node)));
                 actions.push(Action::Timer(node));
-                if here.is_unstable || here.is_appending_uncached || self.starves_changes {
+                let may_be_stuck =
+                    here.is_unstable || here.is_appending_uncached || self.starves_changes;
+                if may_be_stuck && !self.is_patient {
                     actions.extend((here.since > 0).then_some(Action::WaitLong(node)));
                     actions.extend(
                         (here.page == Page::Locked).then_some(Action::NoticeBlockedCut(node)),

@@ -187,15 +187,31 @@ fn a_read_after_a_misplaced_append_ends_where_the_file_does() {
     );
 }
 
-/// The unlocked call lowers the size, and its cut then waits for a read's page. If an append or a direct write raises
-/// the size again, no further call can lower it, so the read must not wait for that.
+/// After a truncation, the append makes the kernel's size too large, however late the writer runs. No read may be served
+/// before that size has been corrected, and no timeout may be needed.
+#[test]
+fn a_fault_after_an_overshooting_append_ends_where_the_file_does() {
+    for beside in [Op::Fault, Seek, Stat] {
+        assert_clean(&Scene {
+            starves_changes: true,
+            is_patient: true,
+            ..truncated(&[&[AppendUncached, Op::Fault], &[beside]])
+        });
+    }
+}
+
+/// The unlocked call lowers the size, and its cut then waits for a read's page. If a starved append or direct write
+/// raises the size again, no further call can lower it, so the read must not wait for that.
 #[test]
 fn a_read_ends_although_a_write_undoes_the_correction() {
     let starved = |change| Scene {
         starves_changes: true,
         ..scene(3, &[&[change], &[Op::Fault]], &[Truncate(1)])
     };
-    let appended = truncated(&[&[AppendUncached], &[Op::Fault]]);
+    let appended = Scene {
+        starves_changes: true,
+        ..truncated(&[&[AppendUncached], &[Op::Fault]])
+    };
     let changes = [Write(2), Write(3), Append, AppendUncached, Truncate(2)];
     for &change in &changes[..if is_long() { changes.len() } else { 1 }] {
         assert_clean(&starved(change));
@@ -275,6 +291,7 @@ fn no_notification_races_with_the_answer_to_a_change() {
     assert!(!out.contains(&Output::Raise(3)), "{out:?}");
     let changed = Input::Changed {
         thread: None,
+        kernel_start: 0,
         kernel_end: 0,
         file_end: 0,
     };
