@@ -18,6 +18,7 @@ mod batches;
 pub(super) mod buffers;
 pub(super) mod direct;
 mod extended;
+mod failed_writes;
 mod file_leases;
 pub(super) mod files;
 mod hole_counts;

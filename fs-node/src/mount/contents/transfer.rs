@@ -72,6 +72,11 @@ impl Contents {
                 // The rest cannot block, so this thread may read the kernel's next request.
                 resume_reading();
                 let (mut steps, data, landed) = (self.steps(inode), &write.data, landed.ok());
+                match (write.kind, &landed) {
+                    (WriteKind::WriteBack, Some(saved)) => steps.state.count_write_back(saved),
+                    (WriteKind::WriteBack, None) => {}
+                    _ => steps.state.note_shortage(id, write, count),
+                }
                 steps.keep(id, Job::Written(count, reply));
                 steps.step(Input::Written {
                     id,

@@ -15,6 +15,7 @@ use std::fs::File;
 use std::io;
 use std::mem::take;
 use std::num::NonZeroU32;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
@@ -149,6 +150,8 @@ pub(crate) struct Busy {
     pub(crate) jobs: HashMap<u64, Box<dyn Any + Send>>,
     /// The jobs of the writes whose pages are being invalidated, each with the invalidating thread once it has started.
     pub(crate) repairs: HashMap<u64, Option<OwnThread>>,
+    /// The job and range of the last buffered write that has run out of space (`contents/failed_writes.rs`).
+    pub(crate) short_write: Option<(u64, Range<u64>)>,
     /// When the last read, write or resize began to be served.
     pub(crate) served_at: Tick,
     /// The id of the request that opened the first handle.

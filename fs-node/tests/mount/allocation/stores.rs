@@ -276,6 +276,37 @@ fn reads_and_loads_of_holes_succeed_and_allocate_nothing() {
     }
 }
 
+/// The kernel copies a write into the dirty page, so its bytes reach the volume with the page's write-back.
+#[test]
+fn a_write_over_a_store_on_a_full_volume_reports_what_it_has_changed() {
+    let Some(stage) = Stage::small() else { return };
+    let [one, other] = stage.pair(&[]);
+    let writes = [0..PAGE_BYTES, 10..20, 10..3 * PAGE_BYTES];
+    let mapped = writes.map(|bytes| {
+        let name = format!("{bytes:?}");
+        let file = sparse_file(&one.path(&name), 4 * PAGE_BYTES as u64);
+        let mapping = Mapping::new(file.try_clone().unwrap(), PAGE_BYTES, true).unwrap();
+        (bytes, name, file, mapping)
+    });
+    fill_volume(&stage, &one);
+    for (bytes, name, file, mapping) in mapped {
+        let mut expected = vec![0; 4 * PAGE_BYTES];
+        expected[..PAGE_BYTES].fill(b's');
+        mapping.store(0, &expected[..PAGE_BYTES]).unwrap();
+        let written = file.write_at(&vec![b'w'; bytes.len()], bytes.start as u64);
+        let count = written.unwrap_or(0);
+        assert!(count <= PAGE_BYTES, "the volume is not full");
+        expected[bytes.start..][..count].fill(b'w');
+        let found = fs::read(other.path(&name)).unwrap();
+        let stored = found.iter().filter(|&&it| it == b's').count();
+        assert!(
+            found == expected,
+            "{name}: {count} written, {stored} stored"
+        );
+    }
+    stage.finish([one, other]);
+}
+
 #[test]
 fn accesses_that_span_two_holes_end_on_a_full_quota() {
     let Some(stage) = large_stage().filter(|_| has_root("chown needs root")) else {
