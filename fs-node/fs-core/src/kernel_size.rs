@@ -387,10 +387,7 @@ impl KernelSize {
                 let waiter = self.waiter(id, thread, need);
                 self.work.waiters.push(waiter);
             }
-            Input::Cancel(id) => {
-                let cancelled = self.work.waiters.extract_if(.., |it| it.id == id);
-                out.extend(cancelled.map(|it| Output::Release(it.id, Verdict::Retry)));
-            }
+            Input::Cancel(id) => self.cancel(id, out),
             Input::Raised(size) => self.note_raise(size, size),
             Input::Asked(call) => *self.stage(call) = Stage::Asked(self.file),
             Input::Blocked => self.work.is_cut_blocked = self.is_cutting(),
@@ -755,6 +752,11 @@ impl KernelSize {
         (self.work.raise, self.most) = (Some(size), self.most.max(size));
         self.work.is_probe_new = false;
         out.push(Output::Raise(size));
+    }
+
+    fn cancel(&mut self, id: u64, out: &mut Vec<Output>) {
+        let cancelled = self.work.waiters.extract_if(.., |it| it.id == id);
+        out.extend(cancelled.map(|it| Output::Release(it.id, Verdict::Retry)));
     }
 
     fn release(&mut self, now: Tick, out: &mut Vec<Output>) {
