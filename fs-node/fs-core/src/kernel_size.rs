@@ -131,7 +131,6 @@ use core::mem::take;
 use glock_core::Tick;
 
 pub use self::event::{Attributes, Call, Input, Need, Outcome, Output, Thread, Verdict};
-use self::overshoot::{Overshoot, Writer};
 
 /// Delays in microseconds. They select how the size is corrected. A bad choice only costs time or a retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -201,6 +200,24 @@ struct Truncation {
 struct Change {
     /// Whether the kernel's size may have exceeded the file's when the change began.
     was_too_large: bool,
+}
+
+/// An append that may be about to make the kernel's size too large (`overshoot.rs`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Overshoot {
+    /// The record's offsets, as the kernel has chosen them.
+    start: u64,
+    end: u64,
+    writer: Writer,
+}
+
+/// The progress of the thread that makes such an append.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Writer {
+    Unanswered,
+    Answered,
+    /// Has its reply, and waits for the page of a delayed read.
+    Blocked,
 }
 
 /// The correction of the kernel's cached size, for which requests are waiting.

@@ -25,25 +25,8 @@ use core::ops::Range;
 
 use glock_core::Tick;
 
-use super::{KernelSize, Thread};
+use super::{KernelSize, Overshoot, Thread, Writer};
 use crate::limits::PAGE_BYTES;
-
-/// An overshoot that may be still to come.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Overshoot {
-    /// The record's offsets, as the kernel has chosen them.
-    pub(super) start: u64,
-    pub(super) end: u64,
-    pub(super) writer: Writer,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Writer {
-    Unanswered,
-    Answered,
-    /// Has its reply, and waits for the page of a delayed read.
-    Blocked,
-}
 
 impl KernelSize {
     fn writer(&self) -> Option<Writer> {
