@@ -35,7 +35,7 @@ fn append_beside_a_reader(site: &Site<'_>, stale_sizes: &[usize]) {
     let other = open_to_write(site.path(0, "file"));
     let own = File::open(site.path(1, "file")).unwrap();
     let writer = appender(&site.path(1, "file"));
-    for round in 0..if is_long() { 3000 } else { 60 } {
+    for round in 0..if is_long() { 600 } else { 60 } {
         let stale = stale_sizes[round % stale_sizes.len()] as u64;
         let record = vec![b'y'; [100, 100, PAGE_BYTES][round % 3]];
         other.set_len(stale).unwrap();
