@@ -17,6 +17,7 @@ use page::{PATH, page};
 use recording::{Answer, Recorded, recorded};
 use stage::Stage;
 
+/// The time after which one case counts as hung.
 const LIMIT: Duration = Duration::from_secs(180);
 
 /// A node's policies for page faults in an I/O's buffer, except the one that can deadlock.
@@ -25,14 +26,16 @@ const DEADLOCK_FREE: [Policy; 3] = [Policy::Nofault, Policy::TryCycle, Policy::O
 /// Runs all cases under one policy. Reports all mismatches together, because there is rarely only one.
 fn answers(policy: Policy) -> Vec<(Recorded, Answer)> {
     let stage = Stage::new(policy);
-    let _watchdog = Watchdog::start(stage.endpoint(), policy.name(), LIMIT);
     let answers: Vec<_> = recorded()
         .into_iter()
         .map(|recorded| {
+            let what = format!("{:?} under {}", recorded.case, policy.name());
+            let _watchdog = Watchdog::start(stage.endpoint(), what, LIMIT);
             let ours = stage.run(recorded.case);
             (recorded, ours)
         })
         .collect();
+    let _watchdog = Watchdog::start(stage.endpoint(), policy.name(), LIMIT);
     let cluster = stage.end();
     if has_gfs2_utils() {
         tests::volume::check(&cluster.volume());
