@@ -280,10 +280,7 @@ impl<'a> Change<'a> {
                 return Ok(value);
             }
             filesystem.note_change(self.owner);
-            if self.uses_reserve {
-                let taken = changes.statfs.free.min(0).unsigned_abs();
-                filesystem.groups.reserve.note_use(taken);
-            }
+            let taken = changes.statfs.free.min(0).unsigned_abs();
             self.commit(changes, &used, data_of, || {
                 for remap in &remaps {
                     filesystem.volume.forget_extents(remap.inode, &remap.blocks);
@@ -291,6 +288,9 @@ impl<'a> Change<'a> {
                 }
                 then(&value);
             })?;
+            if self.uses_reserve {
+                filesystem.groups.reserve.note_use(taken);
+            }
             self.update_group_values()?;
             self.publish_urgent_quotas()?;
             return Ok(value);

@@ -6,6 +6,7 @@
 
 use fs_core::gfs2::quota::QuotaId;
 
+use super::reserve::Measurement;
 use super::{Filesystem, QuotaMode};
 use crate::error::IoError;
 use crate::volume::GROUPS_AT_ONCE;
@@ -36,8 +37,8 @@ impl Filesystem {
             self.measure_reserve();
         }
         let (share, used) = self.groups.reserve.share_and_use();
-        let node = share.saturating_sub(used);
-        let mut file = if used > 0 { 0 } else { node };
+        let node = share.saturating_sub(used.unwrap_or(0));
+        let mut file = if used.is_some() { 0 } else { node };
         if self.quotas.iter().any(|it| it.mode() == QuotaMode::On) {
             for id in [QuotaId::user(uid), QuotaId::group(gid)] {
                 let quota = self.quota(id)?;
@@ -49,7 +50,8 @@ impl Filesystem {
         Ok(HoleLimits { node, file })
     }
 
-    /// Renews the node's share, unless the node has used part of it and the volume is still full.
+    /// Renews the node's share. If the node has used part of it and the volume is still full, the node gets back only
+    /// what the reserve has regained.
     fn measure_reserve(&self) {
         let reserve = &self.groups.reserve;
         let nodes = match self.directories {
@@ -57,8 +59,8 @@ impl Filesystem {
             None => 1,
         };
         let wanted = nodes * (SHARE_BYTES_MAX >> self.block_shift());
-        let (_, used_before) = reserve.share_and_use();
-        let (mut found, mut seen, mut may_renew) = (0, 0, used_before == 0);
+        let (share, used_before) = reserve.share_and_use();
+        let (mut found, mut seen, mut may_renew) = (0, 0, used_before.is_none());
         let mut order = self.groups.order(&self.volume, 0);
         while !may_renew || found < wanted && seen < MEASURED_GROUPS_MAX {
             let batch = Vec::from_iter(order.by_ref().take(GROUPS_AT_ONCE));
@@ -74,6 +76,14 @@ impl Filesystem {
             }
             seen += batch.len();
         }
-        reserve.note_measurement(may_renew.then_some(found.min(wanted) / nodes), used_before);
+        let measurement = match may_renew {
+            true => Measurement::Renewed {
+                share_blocks: found.min(wanted) / nodes,
+            },
+            false => Measurement::Full {
+                missing_blocks: (nodes * share).saturating_sub(found),
+            },
+        };
+        reserve.note_measurement(measurement, used_before);
     }
 }

@@ -26,10 +26,19 @@ struct State {
     /// The tasks that are serving a write-back.
     write_backs: BTreeSet<Owner>,
     share_blocks: u64,
-    /// How much of its share the node has used since the volume last had other space.
-    used_blocks: u64,
+    /// How much of its share the node has used and not got back, or `None` if it has used none since the volume last had
+    /// other space.
+    used_blocks: Option<u64>,
     measured_at: Option<Instant>,
     found_full_at: Option<Instant>,
+}
+
+/// What a measurement of the reserve has found.
+pub(super) enum Measurement {
+    /// The node may rely on a new share.
+    Renewed { share_blocks: u64 },
+    /// The volume is still full, and the reserve lacks this many blocks of all nodes' shares.
+    Full { missing_blocks: u64 },
 }
 
 impl Reserve {
@@ -61,12 +70,16 @@ impl Reserve {
         is_within(state.found_full_at, FULL_LASTS) && state.write_backs.contains(&owner)
     }
 
+    /// Counts blocks that a write-back has taken. The groups' headers must already show that, or a concurrent
+    /// measurement would take the blocks to have been freed again.
     pub(super) fn note_use(&self, blocks: u64) {
-        locked(&self.0).used_blocks += blocks;
+        if blocks > 0 {
+            *locked(&self.0).used_blocks.get_or_insert(0) += blocks;
+        }
     }
 
     /// Returns the node's share, and how much of it the node has used.
-    pub(super) fn share_and_use(&self) -> (u64, u64) {
+    pub(super) fn share_and_use(&self) -> (u64, Option<u64>) {
         let state = locked(&self.0);
         (state.share_blocks, state.used_blocks)
     }
@@ -75,13 +88,21 @@ impl Reserve {
         is_within(locked(&self.0).measured_at, MEASUREMENT_LASTS)
     }
 
-    /// Records a measurement. Its new share counts only if the use has stayed at `used_before`.
-    pub(super) fn note_measurement(&self, share_blocks: Option<u64>, used_before: u64) {
+    /// Records a measurement. Its result counts only if the use has stayed at `used_before`.
+    pub(super) fn note_measurement(&self, found: Measurement, used_before: Option<u64>) {
         let mut state = locked(&self.0);
         state.measured_at = Some(Instant::now());
-        if let Some(share_blocks) = share_blocks.filter(|_| state.used_blocks == used_before) {
-            (state.share_blocks, state.used_blocks) = (share_blocks, 0);
-            state.found_full_at = None;
+        if state.used_blocks != used_before {
+            return;
+        }
+        match found {
+            Measurement::Renewed { share_blocks } => {
+                (state.share_blocks, state.used_blocks) = (share_blocks, None);
+                state.found_full_at = None;
+            }
+            Measurement::Full { missing_blocks } => {
+                state.used_blocks = used_before.map(|it| it.min(missing_blocks));
+            }
         }
     }
 }

@@ -233,6 +233,31 @@ fn stores_survive_a_writer_that_fills_the_volume_before_their_write_back() {
 }
 
 #[test]
+fn holes_stay_readable_on_a_full_volume_if_truncations_refill_the_reserve() {
+    let Some(stage) = Stage::small() else { return };
+    let Some(mut python) = start_python(&stage) else {
+        return;
+    };
+    let mounts = stage.pair(&[]);
+    let path = mounts[0].path("out");
+    let file = sparse_file(&path, MIB);
+    fill_volume(&stage, &mounts[0]);
+    // Together, these stores need more than the node's share of the reserve.
+    let mut stored = 0;
+    while stored < pages(MIB) {
+        // Only the pages that the program reads first take its stores.
+        let filled = read_and_fill(&mut python, &path, 4);
+        assert!(filled > 0, "no store succeeds after {stored}");
+        assert_filled(&mounts[..1], "out", filled);
+        stored += filled;
+        file.set_len(0).unwrap();
+        file.set_len(MIB).unwrap();
+    }
+    drop(file);
+    stage.finish(mounts);
+}
+
+#[test]
 fn a_preallocation_does_not_take_the_space_of_earlier_stores() {
     let Some(stage) = large_stage() else { return };
     let [one, other] = stage.pair(&[]);
