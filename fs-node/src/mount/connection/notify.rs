@@ -57,8 +57,7 @@ impl Kernel {
     /// This sends `FUSE_NOTIFY_STORE` for the last byte, from an unreadable address. The kernel sets the size, and then
     /// fails to copy the byte. A real byte could arrive after the page is in use again, and undo a program's change.
     pub(crate) fn raise_size(&self, number: u64, size: u64) {
-        let [unique, node, offset] = [0, number, size - 1].map(u64::to_ne_bytes);
-        let head = [&pair(41, STORE)[..], &unique, &node, &offset, &pair(1, 0)].concat();
+        let head = store_header(number, size - 1, 1);
         let parts = [(head.as_ptr(), head.len()), (ptr::null(), 1)];
         let parts = parts.map(|(base, iov_len)| libc::iovec {
             iov_base: base.cast_mut().cast(),
@@ -66,6 +65,12 @@ impl Kernel {
         });
         // SAFETY: the kernel only reads, and checks each address.
         unsafe { libc::writev(self.readers.device.as_raw_fd(), parts.as_ptr(), 2) };
+    }
+
+    /// Returns whether the kernel finds an inode by this number. It asks with a `FUSE_NOTIFY_STORE` of no bytes.
+    pub(crate) fn has_inode(&self, number: u64) -> bool {
+        rustix::io::write(&self.readers.device, &store_header(number, 0, 0))
+            != Err(rustix::io::Errno::NOENT)
     }
 
     /// Asks the kernel to evict these inodes, if no program uses them.
@@ -90,6 +95,19 @@ impl Kernel {
             INodeNo(number)
         }
     }
+}
+
+/// Encodes a `FUSE_NOTIFY_STORE` up to its `len` bytes of data.
+fn store_header(number: u64, offset: u64, len: u32) -> Vec<u8> {
+    let [unique, node, offset] = [0, number, offset].map(u64::to_ne_bytes);
+    [
+        &pair(40 + len, STORE)[..],
+        &unique,
+        &node,
+        &offset,
+        &pair(len, 0),
+    ]
+    .concat()
 }
 
 fn pair(first: u32, second: u32) -> Vec<u8> {

@@ -12,7 +12,12 @@
 //! Linux 6.18, and fails for a directory with cached children. In those two cases, the mount stops waiting if a stale
 //! dentry is possible. From then on only *pins* keep the inode from being freed, and each open handle has one. A later
 //! request for the inode gets `ESTALE`, as if another node had removed the file.
+//!
+//! A FORGET names only a number, and the kernel may still have an earlier inode with that number. If it revalidates
+//! that inode's dentry, it counts the lookup for the earlier inode, although the reply describes the new one. The
+//! daemon's count of lookups then never shows that the new inode is forgotten, so it also asks the kernel directly.
 
+use std::mem::take;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -52,7 +57,7 @@ impl NameWork {
         let count = recent.partition_point(|(since, _)| since.elapsed() > GRACE);
         let overdue = Vec::from_iter(recent.drain(..count).map(|(_, inum)| inum));
         drop(recent);
-        let (mut to_free, mut to_prune) = (Vec::new(), Vec::new());
+        let (mut to_free, mut awaited) = (Vec::new(), Vec::new());
         for inum in overdue {
             let Some(inode) = self.inodes.get(inum.address) else {
                 continue;
@@ -63,20 +68,34 @@ impl NameWork {
             } else if self.stops_waiting_for(&state) {
                 state.is_nameless = false;
                 to_free.push(inum);
-            } else if self.connection.abilities().prunes {
+            } else {
                 self.unlinked
                     .recent
                     .lock()
                     .push_back((Instant::now(), inum));
-                to_prune.push(inum.address);
+                awaited.push(inum);
             }
         }
-        if !to_prune.is_empty() {
-            self.spawn(Pool::Helpers, move |this, _| {
-                this.connection.kernel().prune(&to_prune)
-            });
+        if !awaited.is_empty() {
+            self.spawn(Pool::Helpers, move |this, _| this.free_evicted(awaited));
         }
         self.free_in_background(&to_free);
+    }
+
+    /// Prunes nameless inodes, and frees those that the kernel no longer has.
+    fn free_evicted(self: &Arc<Self>, mut awaited: Vec<Inum>) {
+        let kernel = self.connection.kernel();
+        if self.connection.abilities().prunes {
+            kernel.prune(&Vec::from_iter(awaited.iter().map(|it| it.address)));
+        }
+        awaited.retain(|inum| {
+            !kernel.has_inode(inum.address)
+                && self.inodes.get(inum.address).is_some_and(|inode| {
+                    let mut state = inode.state();
+                    state.formal == inum.formal && take(&mut state.is_nameless)
+                })
+        });
+        self.free_in_background(&awaited);
     }
 
     fn stops_waiting_for(&self, state: &InodeState) -> bool {

@@ -6,6 +6,8 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::sync::Arc;
+use std::thread::sleep;
+use std::time::Duration;
 
 use dlm_locks::glocks::{GlockConfig, GlockError, Glocks, HolderRequest, Objects};
 use dlm_locks::{Client, ConnectOptions, GlockName, GlockType, HolderFlags, Owner, Role, State};
@@ -14,7 +16,7 @@ use rustix::fs::{Mode, OFlags};
 
 use super::{await_free_blocks, blocks, glocks};
 use crate::checker::calls::Mapping;
-use crate::stage::{LOCKSPACE, Stage, open_to_update, run};
+use crate::stage::{LOCKSPACE, Mounted, Stage, open_to_update, run};
 
 #[test]
 fn a_stale_dentry_keeps_no_removed_inode() {
@@ -56,6 +58,40 @@ fn the_stale_dentry_of_an_earlier_file_in_the_same_block_keeps_no_removed_inode(
         number("out/new") == old
     });
     fs::remove_file(one.path("out/new")).unwrap();
+    await_free_blocks(&stage, &one.dir, empty);
+    stage.finish([one, other]);
+}
+
+/// The kernel counts the lookup that revalidates `first` for the earlier file, which its other dentry then keeps.
+#[test]
+fn a_file_with_the_name_and_block_of_an_earlier_file_is_freed_after_its_last_use() {
+    let Some(stage) = Stage::small() else { return };
+    let [one, other] = stage.pair(&[]);
+    stage.sh(&other.dir, "mkdir in out");
+    let empty = blocks(&other).1;
+    let number = |mount: &Mounted, name| fs::metadata(mount.path(name)).unwrap().ino();
+    stage.sh(&other.dir, "seq 9999 >in/first; ln in/first in/second");
+    let old = number(&one, "in/first");
+    assert_eq!(number(&one, "in/second"), old);
+    // The daemon makes the kernel drop a stale dentry only if that has not expired yet.
+    sleep(Duration::from_secs(3));
+    stage.sh(&other.dir, "rm in/first in/second");
+    await_free_blocks(&stage, &one.dir, empty);
+    stage.sh(&other.dir, "! yes >out/filler 2>&-; rm out/filler");
+    await_free_blocks(&stage, &one.dir, empty);
+    until("a new file has the old number", || {
+        stage.sh(&other.dir, "rm -f out/new; sync .; echo new >out/new");
+        number(&other, "out/new") == old
+    });
+    stage.sh(&other.dir, "mv out/new in/first");
+    let flags = OFlags::PATH | OFlags::CLOEXEC;
+    let new = rustix::fs::open(one.path("in/first"), flags, Mode::empty()).unwrap();
+    fs::remove_file(one.path("in/first")).unwrap();
+    // The daemon knows nothing of this descriptor. It asks the kernel about the file every second.
+    sleep(Duration::from_secs(2));
+    let read = fs::read(format!("/proc/self/fd/{}", new.as_raw_fd()));
+    assert_eq!(read.unwrap(), b"new\n");
+    drop(new);
     await_free_blocks(&stage, &one.dir, empty);
     stage.finish([one, other]);
 }
