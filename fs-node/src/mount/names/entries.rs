@@ -158,6 +158,9 @@ impl NameWork {
 
     /// Reports a change of names to `directories.rs`, before another node sees it. Also drops the inodes' cached
     /// attributes, because the kernel may adjust the link count of the wrong inode: an alias inode, or a replaced one.
+    ///
+    /// The kernel decrements its cached count when the caller wakes up. If another reply brings the new count first,
+    /// the cached count ends up too low, and at 0 the kernel refuses a `link`. Only the next attributes correct it.
     fn note_changed(self: &Arc<Self>, input: kernel_names::Input<'_>, inodes: [Option<u64>; 2]) {
         if self.is_shared {
             (inodes.into_iter().flatten()).for_each(|it| self.contents.drop_attributes(it));
