@@ -1,5 +1,5 @@
 //! Sends FUSE notifications, with which the daemon invalidates or updates the kernel's caches without a request from
-//! the kernel. A notification fails only after the FUSE connection has ended.
+//! the kernel. A notification fails if the kernel lacks its inode, or the FUSE connection has ended.
 
 use std::ffi::OsStr;
 use std::ops::Range;

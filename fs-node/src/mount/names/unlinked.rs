@@ -13,9 +13,10 @@
 //! dentry is possible. From then on only *pins* keep the inode from being freed, and each open handle has one. A later
 //! request for the inode gets `ESTALE`, as if another node had removed the file.
 //!
-//! A FORGET names only a number, and the kernel may still have an earlier inode with that number. If it revalidates
-//! that inode's dentry, it counts the lookup for the earlier inode, although the reply describes the new one. The
-//! daemon's count of lookups then never shows that the new inode is forgotten, so it also asks the kernel directly.
+//! A FORGET names only a number, and the kernel may still have an earlier inode with that number. When the kernel
+//! revalidates a dentry of the earlier inode, it counts the lookup for that inode, although the reply describes the new
+//! one. The daemon's count of lookups then never shows that the new inode is forgotten. So while a FORGET is overdue,
+//! the mount also asks the kernel after each [`GRACE`] whether it still has the inode.
 
 use std::mem::take;
 use std::sync::Arc;
